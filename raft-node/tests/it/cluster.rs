@@ -11,7 +11,7 @@ use raft_core::NodeId;
 use raft_net::TlsIdentity;
 use raft_net::pki::CertificateAuthority;
 use raft_node::client::{Client, ClientConfig};
-use xtask_cluster::{Signal, free_address, free_addresses};
+use xtask_cluster::{Injection, Signal, Syncs, Tracer, free_address, free_addresses};
 
 const CLUSTER: &str = "test";
 /// Time limit for whatever usually takes a second. The machine may be busy with other things.
@@ -271,6 +271,12 @@ impl Cluster {
     /// As [`Cluster::spawn`], but `wrapper` is run, with the program and its arguments behind its own.
     pub(crate) fn spawn_in(&mut self, id: NodeId, wrapper: &Command) {
         self.spawn_with(id, Some(wrapper), |serve| serve);
+    }
+
+    /// Delays each sync of a running node's log, until the result is dropped.
+    pub(crate) fn slow_down_log(&self, id: NodeId, delay: Duration) -> Tracer {
+        let tracer = self.nodes.trace(id.0, Syncs::Writer, Injection::Delay(delay));
+        tracer.and_then(Tracer::attached).expect("strace attaches")
     }
 
     fn spawn_with(&mut self, id: NodeId, wrapper: Option<&Command>, change: impl FnOnce(&mut Command) -> &mut Command) {

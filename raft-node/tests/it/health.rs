@@ -78,6 +78,41 @@ async fn a_node_that_is_slow_to_start_says_so() {
 }
 
 #[tokio::test]
+async fn a_leader_with_a_slow_disk_shows_that_and_hands_over_in_spite_of_its_priority() {
+    require_strace();
+    let (mut cluster, id) = (Cluster::prepare(3, ""), NodeId(1));
+    let address = export(&cluster, id);
+    let file = OpenOptions::new().append(true).open(cluster.file(id, "toml"));
+    writeln!(file.expect("it is there"), "[raft]\npriority = 9\nmax_write_stall_ms = 60000").expect("writable");
+    cluster.ids().into_iter().for_each(|id| cluster.spawn(id));
+    let client = cluster.client();
+    cluster.lead(&client, id).await;
+    let metric = |name: &str| {
+        let text = get(address, "/metrics").1;
+        text.lines().find_map(|line| line.strip_prefix(name)?.trim().parse::<f64>().ok()).expect("it is exported")
+    };
+    let slow_writes = || metric("raft_commit_seconds_count") - metric("raft_commit_seconds_bucket{le=\"0.25\"}");
+    let before = slow_writes();
+    let slowness = cluster.slow_down_log(id, Duration::from_millis(300));
+    eventually("it hands over", async || {
+        client.put(b"key", b"value").await.ok()?;
+        (cluster.leader().await != id && metric("raft_disk_slow ") > 0.0).then_some(())
+    })
+    .await;
+    assert!(slow_writes() >= before + 3.0, "the latency includes the wait for the own disk");
+    assert!(cluster.log(id).contains("it leads, and its disk takes"), "health has said so");
+    assert!(get(address, "/").1.contains("The disk of node 1 is many times slower"));
+
+    // With its priority, it would get the leadership back with the first heartbeat that it answers in time.
+    drop(slowness);
+    let begin = Instant::now();
+    while begin.elapsed() < Duration::from_secs(3) {
+        client.put(b"key", b"value").await.expect("written");
+    }
+    assert_ne!(cluster.leader().await, id);
+}
+
+#[tokio::test]
 async fn a_node_whose_certificate_has_expired_is_not_healthy_until_sighup_brings_another() {
     let (mut cluster, id) = (Cluster::prepare(1, ""), NodeId(1));
     let address = export(&cluster, id);

@@ -71,11 +71,12 @@ const COUNTERS: [(&str, &str, &str); 18] = [
 ];
 
 /// The same for gauges.
-const GAUGES: [(&str, &str, &str); 9] = [
+const GAUGES: [(&str, &str, &str); 10] = [
     ("ready", "ready", "0 while the node knows why it cannot serve clients, otherwise 1"),
     ("disk.size_bytes", "disk_size_bytes", "Size of the file system with the data directory"),
     ("disk.free_bytes", "disk_free_bytes", "Free space of that file system"),
     ("disk.reserved_bytes", "disk_reserved_bytes", "Free space below which the node has no room for puts"),
+    ("disk.slow", "disk_slow", "Whether the disk counts as many times slower than those of the others: 1 or 0"),
     ("net.peers_connected", "connected_peers", "Other nodes that are connected"),
     ("net.clients_connected", "connected_clients", "Connections of clients"),
     ("certificate.expires", "certificate_expiry_timestamp_seconds", "When the node's certificate expires"),
@@ -111,7 +112,7 @@ fn waits(raft: &Raft) -> Waits {
         ("log_sync_seconds", "How long a sync of the log takes", metrics.syncs.clone()),
         (
             "commit_seconds",
-            "How long it takes until an entry is committed that was proposed here; a sample of them",
+            "How long a leader takes for an entry, until it is committed, applied and answered; a sample of them",
             metrics.commits.clone(),
         ),
     ]

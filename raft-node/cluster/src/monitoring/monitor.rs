@@ -1,16 +1,20 @@
 //! Looks after a running node: finds out whether it can serve, says so, and has it hand over if another node would do
 //! better.
 
+mod slow_disk;
+
 use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
 
 use raft_core::{LogIndex, NodeId, Status};
+use raft_net::Reports;
 use raft_node_runtime::Raft;
 use tokio::task::JoinHandle;
 
+use self::slow_disk::{SlowDisk, Totals};
 use super::findings::{Findings, Problems};
-use super::voters::{Progress, Report, Shortage, Voters};
+use super::voters::{Progress, Report, Shortage, Syncs, Voters};
 use crate::disk::UsedUp;
 
 /// Time between two looks.
@@ -32,6 +36,7 @@ pub struct Monitor {
     findings: Arc<Findings>,
     progress: Progress,
     shortage: Shortage,
+    slow_disk: SlowDisk,
     /// The report that is sent next.
     report: Option<Report>,
     handing_over: Option<JoinHandle<()>>,
@@ -49,6 +54,7 @@ impl Monitor {
             findings,
             progress: Progress::default(),
             shortage: Shortage::default(),
+            slow_disk: SlowDisk::default(),
             report: None,
             handing_over: None,
             compacted: None,
@@ -91,7 +97,7 @@ impl Monitor {
         let room = disk.free.saturating_sub(reserve);
         self.free_space(raft, status, (room, reserve), now);
 
-        let last = self.report.unwrap_or(Report { can_serve: true, room, clock, is_healthy: true });
+        let last = self.report.unwrap_or(Report { can_serve: true, room, clock, is_healthy: true, syncs: None });
         let report = Report { room, clock, ..last }.encode();
         let voters = Voters::new(status, &raft.reports().map(|it| it.exchange(&report)).unwrap_or_default(), clock);
         if application.computes_checksum() {
@@ -106,10 +112,17 @@ impl Monitor {
         let can_serve = unfit.is_none();
         let besides_space = unfit.clone().or_else(|| not_committed.clone()).or_else(|| self.connections(raft));
         let problem = unfit.or(no_room).or(not_committed).or_else(|| self.connections(raft));
-        let report = *self.report.insert(Report { can_serve, room, clock, is_healthy: problem.is_none() });
+        let faster = self.compare_disks(raft, status, &voters, now);
+        let syncs = self.slow_disk.report();
+        let report = *self.report.insert(Report { can_serve, room, clock, is_healthy: problem.is_none(), syncs });
 
         // Not in the report: the other nodes can still forward to this one.
-        let local = application.local_problem(time);
+        let slow = syncs.filter(|_| !faster.is_empty()).map(|Syncs { latency, .. }| {
+            format!(
+                "it leads, and its disk takes {latency:.0?} for a sync, many times as long as the others: it hands over"
+            )
+        });
+        let local = slow.or_else(|| application.local_problem(time));
         let problem = problem.or_else(|| local.clone()).or_else(|| voters.unhealthy_leader(status.leader));
         let problems = Problems { first: problem.clone(), besides_space: besides_space.or(local) };
         findings.last.lock().disk = Some((disk, reserve));
@@ -121,8 +134,33 @@ impl Monitor {
         }
         if self.shortage.counts(report, is_cluster_full, now) {
             self.set_priority(raft, report, reserve);
-            self.hand_over(raft, status, voters.better_leaders(report));
+            let better = voters.better_leaders(report);
+            self.hand_over(raft, status, if better.is_empty() { faster } else { better });
         }
+    }
+
+    /// Judges this node's disk. If it leads and is slow, returns the voters that would answer writes much sooner.
+    fn compare_disks(&mut self, raft: &Raft, status: &Status, voters: &Voters, now: Instant) -> Vec<NodeId> {
+        let traffic = raft.reports().map(Reports::traffic).unwrap_or_default();
+        let others = voters.write_times(|id| traffic.get(&id)?.round_trip);
+        let metrics = raft.metrics();
+        let totals = Totals {
+            syncs: metrics.syncs.buckets().map(|(_, count)| count).sum(),
+            time: metrics.syncs.sum(),
+            bytes: metrics.storage.as_ref().map_or(0, |log| log.bytes_written()),
+        };
+        self.slow_disk.measure(totals, others.of_majority, now);
+        let is_slow = self.slow_disk.report().is_some_and(|syncs| syncs.is_slow);
+        let was_slow = std::mem::replace(&mut self.findings.last.lock().is_disk_slow, is_slow);
+        match (was_slow, is_slow) {
+            (false, true) => tracing::warn!("this node's disk is many times slower than the others: it will not lead"),
+            (true, false) => tracing::info!("this node's disk no longer counts as slow"),
+            _ => {}
+        }
+        if status.leader != Some(status.id) || others.of_majority.is_none() {
+            return Vec::new();
+        }
+        others.of_successors.into_iter().filter(|(time, _)| self.slow_disk.yields_to(*time)).map(|(_, id)| id).collect()
     }
 
     fn certificate(&self, time: SystemTime) -> Option<String> {
@@ -160,10 +198,12 @@ impl Monitor {
     }
 
     /// With its usual priority, a node that has handed over might get the leadership back at once. So that is lowered,
-    /// until it has room to spare.
+    /// until it has room to spare, and its disk does not count as slow.
     fn set_priority(&mut self, raft: &Raft, report: Report, reserve: u64) {
         let (priority, is_lowered) = &mut self.priority;
-        if report.is_fit_to_lead(if *is_lowered { reserve } else { 0 }) == *is_lowered {
+        let is_slow = report.syncs.is_some_and(|syncs| syncs.is_slow);
+        let is_fit = report.is_fit_to_lead(if *is_lowered { reserve } else { 0 }) && !is_slow;
+        if is_fit == *is_lowered {
             *is_lowered = !*is_lowered;
             raft.set_priority(if *is_lowered { 0 } else { *priority });
         }

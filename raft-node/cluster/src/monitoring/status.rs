@@ -109,6 +109,7 @@ fn of_last_look(findings: &Findings) -> Counters {
         add("disk.size_bytes", disk.size);
         add("disk.free_bytes", disk.free);
         add("disk.reserved_bytes", reserve);
+        add("disk.slow", u64::from(last.is_disk_slow));
     }
     if let Some(expires) = last.certificate_expires {
         add("certificate.expires", expires);

@@ -32,12 +32,29 @@ pub(super) struct Report {
     pub(super) clock: u64,
     /// Whether it knows of nothing in itself that keeps clients from writing there.
     pub(super) is_healthy: bool,
+    /// Follows the other fields, if the node has measured its disk.
+    #[serde(skip)]
+    pub(super) syncs: Option<Syncs>,
+}
+
+/// What a node tells the others of its disk.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Syncs {
+    /// The mean of the last second or so, without the time for the bytes.
+    pub(super) latency: Duration,
+    /// Whether the disk counts as slow.
+    pub(super) is_slow: bool,
 }
 
 impl Report {
     pub(super) fn encode(self) -> Bytes {
         // Numbers can always be encoded.
-        postcard::to_stdvec(&self).unwrap_or_default().into()
+        postcard::to_stdvec(&(self, self.syncs)).unwrap_or_default().into()
+    }
+
+    fn decode(bytes: &[u8]) -> Option<Self> {
+        let (report, rest) = postcard::take_from_bytes(bytes).ok()?;
+        Some(Report { syncs: postcard::from_bytes(rest).unwrap_or(None), ..report })
     }
 
     /// How well the node would lead, if it needs more room than `least`: higher is better.
@@ -64,8 +81,8 @@ impl Voters {
     pub(super) fn new(status: &Status, peers: &BTreeMap<NodeId, Option<Bytes>>, clock: u64) -> Self {
         let voters = status.membership.voters();
         let decode = |report: Option<&Bytes>| {
-            let decoded = report.and_then(|bytes| postcard::take_from_bytes(bytes).ok());
-            decoded.map_or(Report { can_serve: true, room: u64::MAX, clock, is_healthy: true }, |(report, _)| report)
+            let well = Report { can_serve: true, room: u64::MAX, clock, is_healthy: true, syncs: None };
+            report.and_then(|bytes| Report::decode(bytes)).unwrap_or(well)
         };
         let reports = voters.iter().filter_map(|id| Some((*id, decode(peers.get(id)?.as_ref())))).collect();
         Voters { reports, majority: voters.len() / 2 + 1, has_vote: voters.contains(&status.id) }
@@ -123,6 +140,20 @@ impl Voters {
         Some(format!("its leader, node {leader}, cannot serve; the status of that node says why"))
     }
 
+    /// How long each voter takes to store an entry from this node, the fastest first. `round_trip` is that of its link.
+    pub(super) fn write_times(&self, round_trip: impl Fn(NodeId) -> Option<Duration>) -> WriteTimes {
+        let time = |id, report: &Report| Some(report.syncs?.latency.saturating_add(round_trip(id)?));
+        let mut times: Vec<_> =
+            self.reports.iter().filter_map(|(id, report)| Some((time(*id, report)?, *id))).collect();
+        times.sort_unstable();
+        let of_majority = times.get(self.majority - 1).map(|(time, _)| *time);
+        times.retain(|(_, id)| {
+            let report = self.reports[id];
+            report.is_fit_to_lead(ROOM_TO_TAKE_OVER) && report.syncs.is_some_and(|syncs| !syncs.is_slow)
+        });
+        WriteTimes { of_majority, of_successors: times }
+    }
+
     /// The voters that would lead better than a node with this report, the best first.
     pub(super) fn better_leaders(&self, own: Report) -> Vec<NodeId> {
         let mut better: Vec<_> =
@@ -130,6 +161,14 @@ impl Voters {
         better.sort_by_key(|(_, report)| Reverse(report.rank(ROOM_TO_TAKE_OVER)));
         better.into_iter().map(|(id, _)| *id).collect()
     }
+}
+
+/// How long the other voters take to store an entry.
+pub(super) struct WriteTimes {
+    /// Until a majority of all voters has it, without this node.
+    pub(super) of_majority: Option<Duration>,
+    /// Of those that are fit to lead, and whose disks do not count as slow.
+    pub(super) of_successors: Vec<(Duration, NodeId)>,
 }
 
 /// Since when this node has had no room while the cluster has.
@@ -192,7 +231,7 @@ mod tests {
     use super::*;
 
     const MIB: u64 = 1 << 20;
-    const WELL: Report = Report { can_serve: true, room: 100 * MIB, clock: 50_000, is_healthy: true };
+    const WELL: Report = Report { can_serve: true, room: 100 * MIB, clock: 50_000, is_healthy: true, syncs: None };
     const FULL: Report = Report { room: 0, ..WELL };
     const UNREACHABLE: Report = Report { can_serve: false, ..WELL };
 
@@ -262,6 +301,28 @@ mod tests {
                 "{seconds}"
             );
         }
+    }
+
+    #[test]
+    fn writes_without_this_node_take_a_majority_of_the_others_and_go_to_a_fit_one() {
+        let with = |millis, is_slow, report| {
+            Some(Report { syncs: Some(Syncs { latency: Duration::from_millis(millis), is_slow }), ..report })
+        };
+        for (others, of_majority, successors) in [
+            ([with(9, false, WELL), with(2, false, WELL)], Some(10), &[3, 2][..]),
+            ([with(2, true, WELL), with(2, false, FULL)], Some(3), &[]),
+            ([with(2, false, WELL), Some(WELL)], None, &[2]),
+        ] {
+            let times = voters(&others).write_times(|_| Some(Duration::from_millis(1)));
+            assert_eq!(times.of_majority, of_majority.map(Duration::from_millis));
+            assert_eq!(times.of_successors.iter().map(|(_, id)| id.0).collect::<Vec<_>>(), successors);
+        }
+    }
+
+    #[test]
+    fn a_report_of_version_0_3_0_is_understood() {
+        let expected = Report { can_serve: true, room: 5, clock: 6, is_healthy: false, syncs: None };
+        assert_eq!(Report::decode(&[1, 5, 6, 0]), Some(expected));
     }
 
     #[test]

@@ -70,6 +70,7 @@ pub(super) fn find(survey: &Survey, now: u64) -> Vec<Problem> {
             found.extend(own.into_iter().flatten());
             found.extend(port_certificate(it, advice, now));
             found.extend(clock(it));
+            found.extend(slow_disk(it));
         }
     }
     found.sort_by_key(|problem| Reverse(problem.severity));
@@ -183,6 +184,14 @@ fn disk(status: &NodeStatus) -> Option<Problem> {
     let (id, free, reserve) = (status.node, counter(status, "disk.free_bytes"), counter(status, "disk.reserved_bytes"));
     let what = format!("Node {id} is short of space: {} are free, and {} must stay so.", size(free), size(reserve));
     (free < reserve.saturating_mul(2)).then(|| Problem::warning(id, what, "Enlarge its disk, or delete data."))
+}
+
+fn slow_disk(status: &NodeStatus) -> Option<Problem> {
+    let id = status.node;
+    let what = format!("The disk of node {id} is many times slower than the others, or was so in the last minutes.");
+    let remedy = "The node leaves the leadership to others meanwhile. Look for other users of its disk, and for a limit of \
+                  the volume.";
+    (counter(status, "disk.slow") > 0).then(|| Problem::warning(id, what, remedy))
 }
 
 fn clock(status: &NodeStatus) -> Option<Problem> {
