@@ -161,10 +161,11 @@ pub use raft_node_api::{
     Consistency, Cut, MemberInfo, Replies, RestoreError, Staged, Stager, StateMachine, Work, conformance,
 };
 pub use raft_node_runtime::{
-    Applied, Backup, Builder, Checks, Damage, Divergence, Durations, Fatal, GroupError, GroupOptions, GroupStatus,
-    Metrics, Node, NodeBuilder, Outcome, Proposal, Raft, ReadRequest, Refusal, ReplySink, RequestError, Responder,
-    Shortfall, SnapshotError, SnapshotFileError, SnapshotMetrics, SnapshotPolicy, SnapshotStats, Stage, StageTimes,
-    Standing, StartError, Survivor, Timings, TransferFailure, back_up, prepare_data_dir,
+    Applied, Backup, Builder, Checks, Conflict, ConflictKind, Damage, Divergence, Durations, Fatal, GroupError,
+    GroupOptions, GroupStatus, Metrics, Node, NodeBuilder, Outcome, Proposal, Raft, ReadRequest, Refusal, ReplySink,
+    RequestError, Responder, Shortfall, SnapshotError, SnapshotFileError, SnapshotMetrics, SnapshotPolicy,
+    SnapshotStats, Stage, StageTimes, Standing, StartError, Survivor, Timings, TransferFailure, back_up,
+    prepare_data_dir,
 };
 
 /// Compiles and runs the example of `docs/replica.md`.

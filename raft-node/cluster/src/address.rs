@@ -4,6 +4,8 @@
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
+pub use raft_node_runtime::is_same_address as is_same;
+
 pub const PLACEHOLDER: &str = "a placeholder was not filled in, and raft-node expands no variables";
 const EXAMPLE: &str = "must be an address like \"127.0.0.1:7401\"";
 
@@ -58,16 +60,6 @@ pub fn parse_listen_address(text: &str) -> Result<SocketAddr, String> {
             })
         }),
     }
-}
-
-/// Whether two addresses differ in spelling at most. Names are not looked up.
-pub fn is_same(one: &str, other: &str) -> bool {
-    let plain = |address| {
-        let (host, port) = split(address).ok()?;
-        let ip = ip(host).filter(|_| !host.contains('%'));
-        Some((ip.map_or_else(|| host.to_ascii_lowercase(), |ip| ip.to_string()), port))
-    };
-    plain(one) == plain(other)
 }
 
 /// The beginning of a message about an address. A URL may have a password before its `@`.

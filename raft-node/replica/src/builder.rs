@@ -154,12 +154,17 @@ impl<A: Replicated> ReplicaBuilder<A> {
 
     /// Where to listen (UDP). By default at this node's address among the [`peers`](Self::peers), if that has no host name.
     pub fn listen(self, address: SocketAddr) -> Self {
-        ReplicaBuilder { listen: Some(address), ..self }
+        ReplicaBuilder { node: self.node.listen(address), listen: Some(address), ..self }
     }
 
     /// Whether this node, if its directory is empty, waits to be [added](Replica::add_voter) to a running cluster.
     pub fn join(self, join: bool) -> Self {
         ReplicaBuilder { join, ..self }
+    }
+
+    /// See [`Builder::force`].
+    pub fn force(self, force: bool) -> Self {
+        ReplicaBuilder { node: self.node.force(force), ..self }
     }
 
     /// How long a call tries before it gives up. Default: 30 s.
@@ -326,8 +331,8 @@ impl<A: Replicated> ReplicaBuilder<A> {
         forget_repair().map(|()| restored)
     }
 
-    /// Opens a stopped node, to continue alone after a majority is lost: see [`Builder::survivor`]. A
-    /// [repair](Replica::start_with_repair) of this node that was under way is given up.
+    /// Opens a stopped node, to continue alone after a majority is lost: see [`Builder::survivor`]. The
+    /// [recovery](Survivor::recover_async) gives up a [repair](Replica::start_with_repair) of this node that was under way.
     ///
     /// # Errors
     /// As there.
@@ -341,15 +346,15 @@ impl<A: Replicated> ReplicaBuilder<A> {
     /// As there.
     pub fn survivor(self) -> Result<Survivor, StartError> {
         let forget_repair = self.forget_repair()?;
-        let survivor = self.into_node()?.0.survivor()?;
-        forget_repair().map(|()| survivor)
+        Ok(self.into_node()?.0.survivor()?.prepared_by(forget_repair))
     }
 
     /// What gives up a repair that was under way. The next start would set the files aside that the cluster begins from.
-    fn forget_repair(&self) -> Result<impl FnOnce() -> Result<(), StartError> + use<A>, StartError> {
+    fn forget_repair(&self) -> Result<impl FnOnce() -> Result<(), StartError> + Send + Sync + use<A>, StartError> {
         let (id, tls) = self.identity()?;
+        let cluster = tls.name().cluster.clone();
         let dir = self.dir.clone().ok_or(StartError::Missing("data_dir"))?;
-        Ok(move || Repair::forget(&dir, &tls.name().cluster, id).map_err(|source| StartError::data_dir(&dir, source)))
+        Ok(move || Repair::forget(&dir, &cluster, id).map_err(|source| StartError::data_dir(&dir, source)))
     }
 
     fn identity(&self) -> Result<(NodeId, TlsIdentity), StartError> {

@@ -33,7 +33,9 @@ pub use base::checks::Checks;
 pub use base::damage::Damage;
 pub use base::divergence::Divergence;
 pub use base::durations::Durations;
-pub use base::error::{Fatal, GroupError, SnapshotError, SnapshotFileError, StartError, TransferFailure};
+pub use base::error::{
+    Conflict, ConflictKind, Fatal, GroupError, SnapshotError, SnapshotFileError, StartError, TransferFailure,
+};
 pub use base::metrics::{Metrics, SnapshotMetrics, SnapshotStats};
 pub use base::reply::{Applied, Outcome, ReplySink, RequestError, Responder};
 pub use base::request::{Proposal, ReadRequest};
@@ -62,6 +64,10 @@ pub use base::view::View;
 pub use node::backup::{NewBackup, open_backup, open_newest_snapshot, read_state, write_backup, write_state};
 #[doc(hidden)]
 pub use node::restore::members_in_backup;
+#[doc(hidden)]
+pub use node::survey::Surveyor;
+#[doc(hidden)]
+pub use peers::address::is_same_address;
 #[doc(hidden)]
 pub use workers::data_dir::move_own;
 // For the crates that build on this one.

@@ -35,6 +35,10 @@ impl Advice for Native {
         format!("If its disk is lost, give it a new one and run `raft-node member replace {id}`.")
     }
 
+    fn fill_empty(&self, id: NodeId) -> String {
+        format!("start it, and run `raft-node member replace {id}`")
+    }
+
     fn ask_for_cluster(&self) -> &'static str {
         "run `raft-node new-cluster --config FILE`"
     }
@@ -100,6 +104,10 @@ impl Advice for AsEtcd {
 
     fn recover(&self) -> &'static str {
         "`--force-new-cluster`"
+    }
+
+    fn start_unrecovered(&self) -> &'static str {
+        "start this member without --force-new-cluster"
     }
 
     fn verify(&self) -> &'static str {

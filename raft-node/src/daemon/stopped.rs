@@ -52,7 +52,8 @@ pub(crate) fn node(config: &NodeConfig, store: KvStore) -> Result<Builder<KvStor
     storage.engine = Engine::found_in(data_dir.join(layout::LOG)).or(engine);
     Disk::of(&data_dir)?.fit(&mut storage);
     let builder = Raft::builder(store).identity(id, cluster).data_dir(data_dir).peers(peers).storage_options(storage);
-    Ok(builder.tune(move |config| *config = raft))
+    // The program asks the other nodes itself, before it makes or changes any file.
+    Ok(builder.force(true).tune(move |config| *config = raft))
 }
 
 /// Adds to the error what has to be done, if the node runs or its data are damaged.

@@ -1,5 +1,7 @@
 //! Clusters that have the same name and certificates stay apart, whatever is emptied, restored or recovered.
 
+mod conflicts;
+
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -307,7 +309,7 @@ async fn the_former_majority_stops_for_a_recovered_node_and_keeps_its_files() {
         (status.log_start.index > status.membership_index).then_some(())
     })
     .await;
-    builder(&site, 3, ALL).survivor().unwrap().recover().unwrap();
+    builder(&site, 3, ALL).force(true).survivor().unwrap().recover().unwrap();
     let three = start(&site, 3, ALL).await;
     assert_ne!(founding(&three), before);
     assert_stops_for_recovery(&one).await;
@@ -340,7 +342,7 @@ async fn a_copy_at_another_address_stops_nobody_even_if_its_address_is_added() {
     stop([three, two]).await;
     copy(&dir(&site, 3), &dir(&site, 4));
     let elsewhere = || builder(&site, 3, ALL).data_dir(dir(&site, 4)).listen(site.address(4).parse().unwrap());
-    elsewhere().survivor().unwrap().recover().unwrap();
+    elsewhere().force(true).survivor().unwrap().recover().unwrap();
     let copy = elsewhere().start().await.unwrap();
     // Its settings lead node 2 to the copy, but its log does not.
     let two = builder(&site, 2, ALL).peers([(NodeId(3), site.address(4))]).start().await.unwrap();
@@ -377,14 +379,14 @@ async fn a_member_that_may_have_missed_a_removal_can_be_started_again() {
     stop([one, two, three]).await;
 }
 
-/// Three founders, of which the third is stopped, and restored from its backup.
+/// Three founders, of which the third is stopped, and restored from its backup as if it could not reach the others.
 async fn found_and_restore(site: &Site) -> [Node; 2] {
     let [one, two, three] = found(site).await;
     let backup = site.dir.path().join("backup");
     three.back_up(&backup).await.unwrap();
     stop([three]).await;
     wipe(site, &[3]);
-    builder(site, 3, ALL).restore(&backup).unwrap();
+    builder(site, 3, ALL).force(true).restore(&backup).unwrap();
     [one, two]
 }
 

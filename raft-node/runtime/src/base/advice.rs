@@ -46,6 +46,11 @@ pub trait Advice: Sync {
         format!("If its disk is lost: {}.", self.replace(id))
     }
 
+    /// How a member whose data directory is empty gets the cluster's data.
+    fn fill_empty(&self, id: NodeId) -> String {
+        self.replace(id)
+    }
+
     /// How the operator asks for a new cluster.
     fn ask_for_cluster(&self) -> &'static str {
         "put a file NEW_CLUSTER into its data directory"
@@ -59,6 +64,11 @@ pub trait Advice: Sync {
     /// How one node goes on without the others.
     fn recover(&self) -> &'static str {
         "`Builder::survivor`"
+    }
+
+    /// How a node is started whose recovery was refused.
+    fn start_unrecovered(&self) -> &'static str {
+        "start this node as it is"
     }
 
     /// How the members' data are compared.

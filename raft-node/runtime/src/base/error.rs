@@ -1,5 +1,7 @@
 //! Why a node, a group, a snapshot or a transfer of leadership has failed.
 
+mod conflict;
+
 use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -8,6 +10,7 @@ use raft_core::{ConfigError, GroupId, LogIndex, NodeId, TransferError};
 use raft_net::NetError;
 use raft_storage::StorageError;
 
+pub use self::conflict::{Conflict, ConflictKind};
 use super::damage::Damage;
 use super::divergence::Divergence;
 
@@ -83,6 +86,9 @@ pub enum StartError {
     /// A backup was to be restored, but the data directory holds a node's log, or the state machine is not empty.
     #[error("{}: a node was here already; a backup is restored into an empty directory", .0.display())]
     NotEmpty(std::path::PathBuf),
+    /// A recovery or a restore is refused, because of what another node has answered.
+    #[error(transparent)]
+    Conflict(#[from] Conflict),
     /// Clients were to be served with a transport of the user's: they are accepted by the built-in transport only.
     #[error("with another transport the node has no clients to serve: run the client service with its handle")]
     NoClients,

@@ -12,6 +12,7 @@ use tokio::sync::mpsc;
 use super::group_options::GroupOptions;
 use super::launch::{ClientService, Start, node_settings};
 use super::node_builder::NodeBuilder;
+use super::survey::Surveyor;
 use super::{Node, scrub};
 use crate::base::advice::Advice;
 use crate::base::error::StartError;
@@ -25,6 +26,8 @@ pub struct Builder<M> {
     pub(crate) start: Start,
     /// No peer can reach this node, whatever its address is.
     is_unreachable: bool,
+    /// A recovery or a restore asks no other node.
+    is_forced: bool,
     options: GroupOptions,
     clients: Option<ClientService<Node>>,
     scrub: scrub::Settings,
@@ -37,6 +40,7 @@ impl Raft {
             machine,
             start: Start::default(),
             is_unreachable: false,
+            is_forced: false,
             options: GroupOptions::new(),
             clients: None,
             scrub: scrub::Settings::default(),
@@ -67,6 +71,15 @@ impl<M: StateMachine> Builder<M> {
     /// again. The node deletes that file.
     pub fn join(mut self, join: bool) -> Self {
         self.options = self.options.join(join);
+        self
+    }
+
+    /// Whether a [recovery](crate::Survivor::recover) or a [restore](Self::restore) goes ahead without asking the other
+    /// nodes. Off by default.
+    ///
+    /// Beside a cluster that works, both sides then acknowledge writes until they meet, and one side's writes are lost.
+    pub fn force(mut self, force: bool) -> Self {
+        self.is_forced = force;
         self
     }
 
@@ -207,12 +220,39 @@ impl<M: StateMachine> Builder<M> {
         self.into_node().start_here(storage, transport, network).await.map(home_of)
     }
 
+    /// Who asks the other nodes before a recovery or a restore. `None` if that is forced.
+    pub(super) fn surveyor(&mut self) -> Result<Option<Surveyor>, StartError> {
+        if self.is_forced {
+            return Ok(None);
+        }
+        let Config { id, election_timeout, .. } = self.config()?;
+        Ok(Some(Surveyor {
+            id,
+            peers: self.start.peers.clone(),
+            listen: self.start.listen,
+            election_timeout,
+            dialler: self.start.dialler().map_err(|_| "the builder has no certificate".to_owned()),
+            advice: self.start.advice,
+        }))
+    }
+
     fn into_node(self) -> NodeBuilder {
-        let Builder { machine, start, is_unreachable, options, clients, scrub } = self;
+        let Builder { machine, start, is_unreachable, options, clients, scrub, .. } = self;
         // Named, because a node without peers is meant to found its cluster alone.
         let options = options.founders(start.peers.keys().copied().chain(start.id));
         let node = Node::builder().home_group(machine, options);
         NodeBuilder { start, clients, scrub, is_unreachable, has_other_groups: false, ..node }
+    }
+}
+
+/// Does `work` on one of the calling runtime's threads for blocking work.
+pub(super) async fn blocking<T: Send + 'static>(
+    work: impl FnOnce() -> Result<T, StartError> + Send + 'static,
+) -> Result<T, StartError> {
+    match tokio::task::spawn_blocking(work).await {
+        Ok(done) => done,
+        Err(error) if error.is_panic() => std::panic::resume_unwind(error.into_panic()),
+        Err(_) => Err(StartError::Died),
     }
 }
 

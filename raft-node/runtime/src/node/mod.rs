@@ -11,6 +11,7 @@ pub(crate) mod recover;
 pub(crate) mod restore;
 mod scrub;
 pub(crate) mod shortfall;
+pub(crate) mod survey;
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;

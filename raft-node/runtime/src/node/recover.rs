@@ -14,8 +14,9 @@ use raft_net::founding::{FoundingId, Stated};
 use raft_node_api::{MemberInfo, StateMachine};
 use raft_storage::{Identity, Storage, StorageError, StorageReader as _, Store};
 
-use super::builder::Builder;
+use super::builder::{Builder, blocking};
 use super::shortfall::{self, Files, IfGap, Shortfall};
+use super::survey::Surveyor;
 use crate::base::cancel::CallOff;
 use crate::base::error::StartError;
 use crate::base::raise::{self, Raise};
@@ -43,6 +44,18 @@ pub struct Survivor {
     shortfall: Option<Shortfall>,
     /// See [`Alone::skipped_log`].
     skips_to: Option<SnapshotMeta>,
+    /// `None` if the recovery is forced.
+    surveyor: Option<Surveyor>,
+    preparation: Option<Preparation>,
+}
+
+/// See [`Survivor::prepared_by`].
+struct Preparation(Box<dyn FnOnce() -> Result<(), StartError> + Send + Sync>);
+
+impl std::fmt::Debug for Preparation {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("Preparation")
+    }
 }
 
 impl Survivor {
@@ -72,7 +85,19 @@ impl Survivor {
         self.founding.id.into()
     }
 
+    /// Has [`recover`](Self::recover) call `prepare` before its write, unless the recovery is refused.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn prepared_by(mut self, prepare: impl FnOnce() -> Result<(), StartError> + Send + Sync + 'static) -> Self {
+        self.preparation = Some(Preparation(Box::new(prepare)));
+        self
+    }
+
     /// Makes this node the only voter, in one durable write. This cannot be undone.
+    ///
+    /// First the builder's peers and the members are asked, with its certificate and network settings, unless the
+    /// recovery is [forced](Builder::force). That blocks the calling thread: for 2 s if a node does not answer, and up to
+    /// ten election timeouts more while the others may elect a leader. A node that does not answer counts as lost.
     ///
     /// When the node is started the next time, it leads, and its whole log counts as committed. Then others can be
     /// added. Its term comes from the clock, and is above the terms of the others and of earlier recoveries.
@@ -82,15 +107,31 @@ impl Survivor {
     /// [`Fatal::RecoveredElsewhere`](crate::Fatal::RecoveredElsewhere), even if they are a majority.
     ///
     /// # Errors
-    /// It is not known whether the write has taken effect: make another [`Survivor`], and look.
-    pub fn recover(mut self) -> Result<(), StorageError> {
-        self.write()
+    /// [`StartError::Conflict`] if the cluster has a leader, another member has been recovered, or a node has committed
+    /// entries that this one lacks: nothing was changed. After [`StartError::Storage`] it is not known whether the write has
+    /// taken effect: make another [`Survivor`], and look.
+    pub fn recover(mut self) -> Result<(), StartError> {
+        if let Some(surveyor) = &self.surveyor {
+            surveyor.check_recovery(&self.status, self.founding.id)?;
+        }
+        if let Some(Preparation(prepare)) = self.preparation.take() {
+            prepare()?;
+        }
+        Ok(self.write()?)
     }
 
-    /// Like [`recover`](Self::recover), and the same write appends `commands` to the log.
+    /// Like [`recover`](Self::recover), on a thread for blocking work. The recovery goes on if the future is dropped.
     ///
     /// # Errors
-    /// As for [`recover`](Self::recover).
+    /// As there.
+    pub async fn recover_async(self) -> Result<(), StartError> {
+        blocking(|| self.recover()).await
+    }
+
+    /// The write of [`recover`](Self::recover), which also appends `commands` to the log. The caller asks the other nodes.
+    ///
+    /// # Errors
+    /// It is not known whether the write has taken effect.
     #[doc(hidden)]
     pub fn recover_with(mut self, commands: &[Bytes]) -> Result<Alone, StorageError> {
         let entries = &mut self.write.entries;
@@ -191,7 +232,8 @@ impl<M: StateMachine> Builder<M> {
     /// Looks at what the node has on its disk, instead of starting it, to make it the only voter of its cluster.
     ///
     /// This is for when a majority of the voters is lost for good. Needs the identity, the data directory, and all
-    /// other settings with which the node is started, except for those of the network.
+    /// other settings with which the node is started. Without a certificate, the [recovery](Survivor::recover) cannot ask
+    /// the other nodes, and logs a warning.
     ///
     /// The state machine is restored from a snapshot if a start would do that. It is also restored from a snapshot that
     /// was received completely and ends beyond the log, since there is no leader to send it again. As at a start,
@@ -205,6 +247,14 @@ impl<M: StateMachine> Builder<M> {
     /// move it away to do without it.
     pub fn survivor(self) -> Result<Survivor, StartError> {
         self.survivor_in(Beginning::now(false), IfGap::Refuse, |term| raise::term(term, SystemTime::now()))
+    }
+
+    /// Like [`survivor`](Self::survivor), on a thread for blocking work.
+    ///
+    /// # Errors
+    /// As there.
+    pub async fn survivor_async(self) -> Result<Survivor, StartError> {
+        blocking(|| self.survivor()).await
     }
 
     /// Like [`survivor`](Self::survivor), and the log may begin later than the state machine ends. The caller must then use
@@ -222,6 +272,7 @@ impl<M: StateMachine> Builder<M> {
         next_term: impl FnOnce(Term) -> Term,
     ) -> Result<Survivor, StartError> {
         let mut config = self.config()?;
+        let surveyor = self.surveyor()?;
         let Builder { mut machine, start, .. } = self;
         let cluster = start.cluster.ok_or(StartError::Missing("identity"))?;
         let data_dir = start.data_dir.ok_or(StartError::Missing("data_dir"))?;
@@ -260,7 +311,18 @@ impl<M: StateMachine> Builder<M> {
         let term = next_term(status.current_term);
         let write =
             Core::recover_alone(config.clone(), recovered, term, member::recovered(&info, founder, next, beginning))?;
-        Ok(Survivor { storage, status, write, snapshots: directory, data_dir, founding, shortfall, skips_to })
+        Ok(Survivor {
+            storage,
+            status,
+            write,
+            snapshots: directory,
+            data_dir,
+            founding,
+            shortfall,
+            skips_to,
+            surveyor,
+            preparation: None,
+        })
     }
 }
 

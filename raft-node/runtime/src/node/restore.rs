@@ -11,7 +11,7 @@ use raft_node_api::StateMachine;
 use raft_storage::{Identity, RecoveredLog, Storage, Store};
 
 use super::backup::{Backup, FIRST_ENTRY, newest};
-use super::builder::Builder;
+use super::builder::{Builder, blocking};
 use super::shortfall::IfGap;
 use crate::base::error::{SnapshotFileError, StartError};
 use crate::base::pipe::pipe;
@@ -54,6 +54,8 @@ impl<M: StateMachine> Builder<M> {
     /// used by a node, and the state machine must be empty. The new cluster may have another name than the one that the
     /// backup is from. The backup is read twice, so it must be a regular file.
     ///
+    /// First the builder's peers and the backup's members are asked, as before a [recovery](crate::Survivor::recover).
+    ///
     /// The new cluster has a founding id of its own, so it exchanges nothing with nodes of the former cluster. If those
     /// find it at a member's address, the side that was serving first goes on, and the other side ends with
     /// [`Fatal::RecoveredElsewhere`](crate::Fatal::RecoveredElsewhere) or [`Fatal::OriginalGoesOn`](crate::Fatal::OriginalGoesOn).
@@ -62,10 +64,19 @@ impl<M: StateMachine> Builder<M> {
     /// the former cluster and of earlier restores. Its log goes on after the backup's last index.
     ///
     /// # Errors
-    /// [`StartError::NotEmpty`]: no state was changed. After any other error move the data directory aside, and
-    /// begin anew.
+    /// [`StartError::Conflict`] if a cluster has a leader, and has or had a member at this node's address. After that and
+    /// [`StartError::NotEmpty`] no state was changed. After any other error move the data directory aside, and begin anew.
     pub fn restore(self, backup: &Path) -> Result<Backup, StartError> {
         self.restore_with(backup, Raise::Keep, |data, out| io::copy(data, out).map(drop))
+    }
+
+    /// Like [`restore`](Self::restore), on a thread for blocking work. The restore goes on if the future is dropped.
+    ///
+    /// # Errors
+    /// As there.
+    pub async fn restore_async(self, backup: impl AsRef<Path>) -> Result<Backup, StartError> {
+        let backup = backup.as_ref().to_owned();
+        blocking(move || self.restore(&backup)).await
     }
 
     /// Like [`restore`](Self::restore), with the state that `convert` makes of the backup's. It is called twice, and if
@@ -76,7 +87,7 @@ impl<M: StateMachine> Builder<M> {
     /// Also those of `convert`.
     #[doc(hidden)]
     pub fn restore_with(
-        self,
+        mut self,
         backup: &Path,
         raise: Raise,
         convert: impl Fn(&mut dyn io::Read, &mut dyn io::Write) -> io::Result<()>,
@@ -87,6 +98,9 @@ impl<M: StateMachine> Builder<M> {
         let converted = convert(&mut checked, &mut io::sink());
         checked.check_rest()?;
         converted.map_err(|source| SnapshotFileError::Io { path: backup.to_owned(), source })?;
+        if let Some(surveyor) = self.surveyor()? {
+            surveyor.check_restore(&checked.header.meta.membership)?;
+        }
         let (last, bytes) = (checked.header.meta.last, std::fs::metadata(backup).map_or(0, |file| file.len()));
         let mut data = FileReader::open_backup(backup)?;
         self.begin_alone(last, raise, |_, data_dir, meta| {
@@ -99,6 +113,7 @@ impl<M: StateMachine> Builder<M> {
     }
 
     /// Like [`restore`](Self::restore), with a `state` that comes from elsewhere. Returns the entry that stands for it.
+    /// The caller asks the other nodes.
     ///
     /// The state machine must have a disk of its own, because no snapshot file is made.
     ///
@@ -178,12 +193,13 @@ impl<M: StateMachine> Builder<M> {
         // The state has the raised numbers, because a node that is started after a crash in the next steps leads with it.
         let last = LogId::new(raise::term(last.term, SystemTime::now()), raise.index(last.index));
         store(&mut self.machine, &data_dir, SnapshotMeta { last, membership })?;
-        let survivor = self.survivor_in(Beginning::RESTORE, IfGap::Refuse, |term| Term(term.0 + 1))?;
+        // The other nodes have been asked about the restore already.
+        let survivor = self.force(true).survivor_in(Beginning::RESTORE, IfGap::Refuse, |term| Term(term.0 + 1))?;
         // A survivor does without a snapshot that is of no use.
         if survivor.status().applied_index != last.index {
             return Err(StartError::Restore("it takes no snapshots, or the copy of the backup is damaged".into()));
         }
-        Ok(survivor.recover()?)
+        survivor.recover()
     }
 }
 

@@ -1,5 +1,6 @@
 //! Which nodes this one talks to and admits, and whether they admit it.
 
+pub(crate) mod address;
 pub(crate) mod admission;
 pub(crate) mod beginning;
 pub(crate) mod disks;

@@ -1,0 +1,67 @@
+//! Why a recovery or a restore is refused.
+
+use raft_core::{LogIndex, NodeId};
+
+use crate::base::advice::Advice;
+
+/// Another node has answered in a way that rules out a recovery or a restore. The message says what to do instead.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{message}")]
+pub struct Conflict {
+    kind: ConflictKind,
+    node: NodeId,
+    message: String,
+}
+
+/// What the other node of a [`Conflict`] has shown.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum ConflictKind {
+    /// It leads the cluster of the node that was to be recovered.
+    Leads,
+    /// It has been recovered or restored already, and goes on in place of that cluster.
+    GoesOn,
+    /// It knows the entries up to this index to be committed, and the node that was to be recovered lacks some of them.
+    HasMore(LogIndex),
+    /// It leads a cluster that has or had a member at the address of the node that was to be restored.
+    LeadsOriginal,
+}
+
+impl Conflict {
+    /// The node `own` is refused because of the `node` at `address`.
+    pub(crate) fn new(kind: ConflictKind, node: NodeId, address: &str, own: NodeId, advice: &dyn Advice) -> Self {
+        let other = format!("{} at {}", advice.name(node), raft_net::harmless(address));
+        let message = match kind {
+            ConflictKind::Leads => format!(
+                "{other} leads this cluster, so nothing was changed. A recovery is for a cluster that has lost its \
+                 majority: {}, or stop all other members first",
+                advice.start_unrecovered()
+            ),
+            ConflictKind::GoesOn => format!(
+                "{other} has been recovered or restored already, and goes on in place of this cluster, so nothing was \
+                 changed. Add this node to that cluster with an empty data directory, or stop that cluster first"
+            ),
+            ConflictKind::HasMore(index) => format!(
+                "{other} has committed entries that this node lacks, up to entry {index}, so nothing was changed. Stop \
+                 that node, and recover it instead. If you recover this node while that one is stopped, those writes are lost"
+            ),
+            ConflictKind::LeadsOriginal => format!(
+                "{other} leads a cluster that has or had a member at this node's address, so nothing was restored: \
+                 clients would reach both clusters. To go back to the backup, stop all members first. To give this node \
+                 the cluster's data, {}. For a drill, give the node an address of its own",
+                advice.fill_empty(own)
+            ),
+        };
+        Conflict { kind, node, message }
+    }
+
+    /// What the other node has shown.
+    pub fn kind(&self) -> ConflictKind {
+        self.kind
+    }
+
+    /// The id of the other node.
+    pub fn node(&self) -> NodeId {
+        self.node
+    }
+}
