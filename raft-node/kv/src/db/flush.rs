@@ -16,10 +16,11 @@ use super::collector::{Usage, room_for_tables};
 use super::layout::{BEFORE_SESSIONS, VALUE, applied_entry, data_key, session_key, tagged_key, write_options};
 use super::open::KvOptions;
 use super::tables::TableError;
+use super::tuning::{first_level_bytes, level_bytes};
 use super::{files, ingestion};
 use crate::base::error::KvError;
 use crate::base::monitor::KvMonitor;
-use crate::buffer::Buffer;
+use crate::buffer::{Buffer, LARGE_VALUE_BYTES};
 
 /// A buffer that takes no more changes, and the last entry that it contains.
 pub(crate) struct Full {
@@ -59,7 +60,7 @@ impl Flusher {
         let failure = Arc::new(OnceLock::new());
         let is_urgent = Arc::<AtomicBool>::default();
         let (place, remember) = (dir.clone(), failure.clone());
-        let mut writer = BufferWriter { options: options.clone(), is_urgent: is_urgent.clone(), can_ingest: false };
+        let mut writer = BufferWriter::new(options, is_urgent.clone());
         let room_for_tables = room_for_tables(options);
         let thread = Builder::new().name("kv-flusher".into()).spawn(move || {
             yield_to_others();
@@ -203,28 +204,57 @@ struct BufferWriter {
     is_urgent: Arc<AtomicBool>,
     /// Whether the file system was found to have hard links. If not, the disk may just have been full.
     can_ingest: bool,
+    /// What the database has been told as the size of its first level.
+    first_level_bytes: u64,
 }
 
 impl BufferWriter {
+    fn new(options: &KvOptions, is_urgent: Arc<AtomicBool>) -> Self {
+        BufferWriter { options: options.clone(), is_urgent, can_ingest: false, first_level_bytes: level_bytes(options) }
+    }
+
     fn write(&mut self, db: &DB, full: &Full) -> Result<(), TableError> {
         self.can_ingest = self.can_ingest || files::can_be_linked(db.path());
         let ingests = self.can_ingest && ingestion::suits(db, full);
         tracing::debug!(ingests, self.can_ingest, keys = full.buffer.len(), "a buffer is written out");
-        if ingests {
-            ingestion::files_of(db, &self.options, full, &self.is_urgent)?.ingest(db)
+        let bytes_apart = if ingests {
+            ingestion::files_of(db, &self.options, full, &self.is_urgent)?.ingest(db)?;
+            ingestion::value_tail_of(&full.buffer).map_or(0, |(_, bytes)| bytes)
         } else {
-            Ok(write_batch(db, full)?)
+            write_batch(db, full)?
+        };
+        self.fit_first_level(db, full.buffer.bytes(), bytes_apart);
+        Ok(())
+    }
+
+    /// Sizes the first level for buffers like this one, of whose `bytes` some have gone into files apart from the keys.
+    fn fit_first_level(&mut self, db: &DB, bytes: usize, bytes_apart: usize) {
+        // A small buffer says little of the load.
+        if bytes < ingestion::LEAST_WITH_TAIL {
+            return;
+        }
+        let wanted = first_level_bytes(&self.options, 1.0 - bytes_apart as f64 / bytes as f64);
+        if std::mem::replace(&mut self.first_level_bytes, wanted) != wanted
+            && let Err(error) = db.set_options(&[("max_bytes_for_level_base", &wanted.to_string())])
+        {
+            // Options that could not be written to their file are in force nevertheless.
+            tracing::warn!(%error, "RocksDB has not saved the new size of its first level");
         }
     }
 }
 
 /// Writes the changes, the sessions and the applied index in one batch, so that a crash leaves all of them or none;
-/// then flushes, which makes them durable.
-fn write_batch(db: &DB, full: &Full) -> Result<(), rocksdb::Error> {
+/// then flushes, which makes them durable. Returns the bytes of the large values, which go into blob files.
+fn write_batch(db: &DB, full: &Full) -> Result<usize, rocksdb::Error> {
+    let mut large_bytes = 0;
+    let mut count_if_large = |change: Option<&[u8]>| {
+        large_bytes += change.map(<[u8]>::len).filter(|length| *length >= LARGE_VALUE_BYTES).unwrap_or(0);
+    };
     let mut batch = WriteBatch::with_capacity_bytes(full.buffer.bytes());
     let mut key = Vec::new();
     for (name, change) in full.buffer.in_order() {
         data_key(full.space, name, &mut key);
+        count_if_large(change);
         match change {
             Some(stored) => batch.put(&key, stored),
             None => batch.delete(&key),
@@ -233,6 +263,7 @@ fn write_batch(db: &DB, full: &Full) -> Result<(), rocksdb::Error> {
     for tag in BEFORE_SESSIONS.into_iter().chain([VALUE]) {
         for (name, change) in full.buffer.tagged.in_order(tag) {
             tagged_key(full.space, tag, name, &mut key);
+            count_if_large(change);
             match change {
                 Some(stored) => batch.put(&key, stored),
                 None => batch.delete(&key),
@@ -248,14 +279,50 @@ fn write_batch(db: &DB, full: &Full) -> Result<(), rocksdb::Error> {
     let (key, value) = applied_entry(full.space, full.applied);
     batch.put(key, value);
     db.write_opt(batch, &write_options())?;
-    db.flush()
+    db.flush()?;
+    Ok(large_bytes)
 }
 
 #[cfg(test)]
 mod tests {
     use rocksdb::Options;
 
+    use super::super::tuning::database_options;
     use super::*;
+
+    /// The size of the first level in MiB, as RocksDB has saved it last.
+    fn first_level_mib(db: &DB) -> u64 {
+        let paths = std::fs::read_dir(db.path()).unwrap().map(|file| file.unwrap().path());
+        let newest = paths.filter(|path| path.to_string_lossy().contains("/OPTIONS-")).max().unwrap();
+        let saved = std::fs::read_to_string(newest).unwrap();
+        let bytes = saved.lines().find_map(|line| line.trim().strip_prefix("max_bytes_for_level_base="));
+        bytes.unwrap().parse::<u64>().unwrap() >> 20
+    }
+
+    #[test]
+    fn the_first_level_is_sized_by_the_share_of_a_buffer_that_is_compacted() {
+        let dir = tempfile::tempdir().unwrap();
+        let options = KvOptions::default();
+        let db = DB::open(&database_options(&options).unwrap(), dir.path()).unwrap();
+        let mut writer = BufferWriter::new(&options, Arc::new(true.into()));
+        let mut revisions = 0u64..;
+        // Each change has a value under its key, as without history, and one under its revision.
+        let mut mib_after = |changes: u64, under_key: usize, under_revision: usize| {
+            let mut buffer = Buffer::default();
+            for key in 0..changes {
+                buffer.put(&key.to_be_bytes(), 1, &vec![0; under_key]);
+                buffer.tagged.append(VALUE, &revisions.next().unwrap().to_be_bytes(), &[&vec![0; under_revision]]);
+            }
+            let full = Full { space: GroupId::FIRST, buffer: Arc::new(buffer), applied: LogId::ZERO };
+            writer.write(&db, &full).unwrap();
+            first_level_mib(&db)
+        };
+        assert_eq!(mib_after(2000, 0, 3000), 32, "values in a tail");
+        assert_eq!(mib_after(10, 3000, 0), 32, "a small buffer changes nothing");
+        assert_eq!(mib_after(2000, 3000, 0), 256, "values beside their keys");
+        assert_eq!(mib_after(50, 0, 100_000), 32, "values in blob files");
+        assert_eq!(mib_after(1000, 3000, 5000), 128, "values of both kinds");
+    }
 
     #[test]
     fn a_full_disk_passes_and_other_errors_of_the_disk_do_not() {

@@ -26,6 +26,7 @@ use super::layout::{applied_entry, data_key, group_key, session_key, tagged_key}
 use super::open::KvOptions;
 use super::tables::{TableError, Tables};
 use super::tuning::{Index, file_options};
+use crate::buffer::Buffer;
 
 /// Rate of a flush that is not urgent, in bytes of keys and values a second.
 const BYTES_PER_SECOND: f64 = 24e6;
@@ -36,7 +37,7 @@ const BYTES_PER_PAUSE: usize = 64 << 10;
 
 /// Smallest buffer that may have a tail, in bytes of its keys and values. Nothing merges the files of tails, so there
 /// must not be millions of them.
-const LEAST_WITH_TAIL: usize = 4 << 20;
+pub(super) const LEAST_WITH_TAIL: usize = 4 << 20;
 /// A tail has all keys of its buffer but one in so many. It puts the others and the sessions into two files instead of
 /// one, and so makes their compactions more frequent.
 const ALL_BUT_ONE_IN: usize = 16;
@@ -115,8 +116,7 @@ pub(super) fn files_of(db: &DB, options: &KvOptions, full: &Full, is_urgent: &At
         write(&mut tables, &session_key(*space, *session), state.as_deref())?;
     }
     // Deletions of older values come before it.
-    let value_tail =
-        buffer.tagged.appended(VALUE).filter(|(_, bytes)| *bytes >= LEAST_WITH_TAIL).map(|(first, _)| first);
+    let value_tail = value_tail_of(buffer).map(|(first, _)| first);
     for (name, change) in buffer.tagged.in_order(VALUE) {
         if value_tail == Some(name) {
             tables.next_file_with(&for_values)?;
@@ -130,6 +130,11 @@ pub(super) fn files_of(db: &DB, options: &KvOptions, full: &Full, is_urgent: &At
         files.load_into_page_cache()?;
     }
     Ok(files)
+}
+
+/// The first of history's new values and the bytes of all, if they are worth a file.
+pub(super) fn value_tail_of(buffer: &Buffer) -> Option<(&[u8], usize)> {
+    buffer.tagged.appended(VALUE).filter(|(_, bytes)| *bytes >= LEAST_WITH_TAIL)
 }
 
 /// The number of keys that come before the tail of a buffer, if that is worth a file. Only costs depend on this.

@@ -37,6 +37,16 @@ pub(super) fn level_bytes(options: &KvOptions) -> u64 {
     (options.write_buffer_bytes as u64).saturating_mul(8).clamp(256 << 20, 1 << 30)
 }
 
+/// The size of the first level below level 0, for buffers of which this share (0 to 1) goes into level 0.
+///
+/// Values that get files of their own leave few keys in a buffer. With [`level_bytes`], each few MiB of keys would then be
+/// merged with up to 256 MiB, and the cost of a put would grow with the store. The size changes in steps, and so seldom.
+/// Below an eighth, more levels would cost lookups more than they save compactions.
+pub(super) fn first_level_bytes(options: &KvOptions, share: f64) -> u64 {
+    let divisor = [8u32, 4, 2].into_iter().find(|divisor| share * f64::from(*divisor) <= 1.0).unwrap_or(1);
+    level_bytes(options) / u64::from(divisor)
+}
+
 /// Size of the files that compactions make, in bytes. (In level 0, each file is a flushed buffer.)
 ///
 /// RocksDB writes the last MiB of each at once, and syncs of the log wait for that. Larger files have fewer ends.
