@@ -9,6 +9,7 @@ use std::thread::{Builder, JoinHandle};
 use std::time::{Duration, Instant};
 
 use raft_core::{GroupId, LogId};
+use raft_node_runtime::Reserve;
 use raft_storage::background::yield_to_others;
 use rocksdb::{DB, ErrorKind, WriteBatch};
 
@@ -215,7 +216,9 @@ impl BufferWriter {
 
     fn write(&mut self, db: &DB, full: &Full) -> Result<(), TableError> {
         self.can_ingest = self.can_ingest || files::can_be_linked(db.path());
-        let ingests = self.can_ingest && ingestion::suits(db, full);
+        // A batch will do if the free space is unknown.
+        let free = Reserve::least(db.path()).and_then(|reserve| reserve.room(db.path())).unwrap_or(0);
+        let ingests = self.can_ingest && ingestion::suits(db, full, free);
         tracing::debug!(ingests, self.can_ingest, keys = full.buffer.len(), "a buffer is written out");
         let bytes_apart = if ingests {
             ingestion::files_of(db, &self.options, full, &self.is_urgent)?.ingest(db)?;
@@ -320,7 +323,7 @@ mod tests {
         assert_eq!(mib_after(2000, 0, 3000), 32, "values in a tail");
         assert_eq!(mib_after(10, 3000, 0), 32, "a small buffer changes nothing");
         assert_eq!(mib_after(2000, 3000, 0), 256, "values beside their keys");
-        assert_eq!(mib_after(50, 0, 100_000), 32, "values in blob files");
+        assert_eq!(mib_after(50, 100_000, 0), 32, "values in blob files");
         assert_eq!(mib_after(1000, 3000, 5000), 128, "values of both kinds");
     }
 

@@ -1,8 +1,8 @@
 //! Writes a full buffer straight into files, which the database then ingests.
 //!
 //! A batch is the other way. It copies the buffer twice into fresh memory before RocksDB makes a file of it, and the
-//! second copy is sorted anew. But only a batch gets large values into blob files, and only a batch is held up when
-//! compactions fall behind in spite of the [backpressure](super::backpressure).
+//! second copy is sorted anew. But only a batch gets large values straight into blob files, and only a batch is held
+//! up when compactions fall behind in spite of the [backpressure](super::backpressure).
 //!
 //! RocksDB puts an ingested file into the lowest level where nothing is in its way. The applied index and the sessions
 //! always are. So a *tail*, the keys behind all that the database has, gets a file of its own, which no compaction need
@@ -44,6 +44,8 @@ const ALL_BUT_ONE_IN: usize = 16;
 /// Most bytes of the memory of a buffer whose file has a [whole](Index::Whole) index and filter. These then have less than
 /// half a MiB each, if keys differ within their first 30 bytes. So they fit into the default cache if the file is put below level 0.
 const MOST_WITH_WHOLE_INDEX: usize = 48 << 20;
+/// Free bytes from which large values go into a tail: twice the most that a node reserves for compactions.
+const FREE_FOR_LARGE_VALUES: u64 = 8 << 30;
 /// Most deleted and replaced keys that are skipped in the search for the last key.
 const MOST_SKIPPED: u64 = 1000;
 
@@ -51,9 +53,14 @@ const MOST_SKIPPED: u64 = 1000;
 const OBSTACLES: [&str; 3] =
     ["rocksdb.actual-delayed-write-rate", "rocksdb.is-write-stopped", "rocksdb.num-entries-active-mem-table"];
 
-/// Whether a buffer is better ingested than written as a batch.
-pub(super) fn suits(db: &DB, full: &Full) -> bool {
-    !full.buffer.had_large_values() && OBSTACLES.iter().all(|name| db.property_int_value(*name) == Ok(Some(0)))
+/// Whether a buffer is better ingested than written as a batch. `free` is the free space of the disk, in bytes.
+///
+/// Large values need blob files so that compactions do not rewrite them. A tail does as well, and the first compaction that
+/// does touch it moves them into blob files. But that compaction needs more free space than one of keys alone.
+pub(super) fn suits(db: &DB, full: &Full, free: u64) -> bool {
+    let takes_large_values = value_tail_of(&full.buffer).is_some() && free >= FREE_FOR_LARGE_VALUES;
+    (takes_large_values || !full.buffer.had_large_values())
+        && OBSTACLES.iter().all(|name| db.property_int_value(*name) == Ok(Some(0)))
 }
 
 /// Keeps a flush to [`BYTES_PER_SECOND`] until it is urgent. Time that was lost is not made up for.

@@ -7,6 +7,7 @@ use rand::{RngCore as _, SeedableRng as _};
 use rocksdb::perf::{PerfContext, PerfMetric, PerfStatsLevel, set_perf_stats};
 use rocksdb::{BottommostLevelCompaction, CompactOptions, LiveFile};
 
+use super::super::collector::Usage;
 use super::super::layout::write_options;
 use super::super::open::KvOptions;
 use super::super::tuning::{BUFFERS_AT_ONCE, database_options};
@@ -173,7 +174,7 @@ fn large_values_and_writes_that_wait_for_a_flush_need_a_batch() {
         let mut buffer = buffer(0..1);
         buffer.put(b"k", 1, &vec![0; stored - 8]);
         buffer.put(b"l", 1, b"");
-        suits(&db, &full(buffer))
+        suits(&db, &full(buffer), u64::MAX)
     };
     assert_eq!([LARGE_VALUE_BYTES - 1, LARGE_VALUE_BYTES].map(suits_with), [true, false]);
     let mut clearing = rocksdb::WriteBatch::default();
@@ -183,13 +184,39 @@ fn large_values_and_writes_that_wait_for_a_flush_need_a_batch() {
 }
 
 #[test]
+fn large_values_of_history_go_into_a_tail_if_the_disk_has_space_and_a_compaction_moves_them_into_blob_files() {
+    let (_dir, db) = open();
+    let mut value = vec![0; 100_000];
+    SmallRng::seed_from_u64(1).fill_bytes(&mut value);
+    let with_values = |count: u8| {
+        let mut buffer = Buffer::default();
+        (0..count).for_each(|name| buffer.tagged.append(VALUE, &[name], &[&value]));
+        full(buffer)
+    };
+    let many = with_values(50);
+    assert!(suits(&db, &many, FREE_FOR_LARGE_VALUES));
+    assert!(!suits(&db, &many, FREE_FOR_LARGE_VALUES - 1));
+    assert!(!suits(&db, &with_values(5), u64::MAX), "too few for a tail");
+    let tail = ingest(&db, &many).pop().unwrap();
+    assert_eq!((tail.level, tail.num_entries), (LAST_LEVEL, 50));
+
+    let mut deletions = Buffer::default();
+    (0..40).for_each(|name| deletions.tagged.set(VALUE, &[name], None));
+    ingest(&db, &full(deletions));
+    db.compact_range(None::<&[u8]>, None::<&[u8]>);
+    let usage = Usage::of(&db).unwrap();
+    assert!(usage.tables < 100_000 && usage.blobs / 100_000 == 10, "{usage:?}");
+    assert!(db.get([&group_key(SPACE, VALUE)[..], &[49]].concat()).unwrap() == Some(value));
+}
+
+#[test]
 fn nothing_is_ingested_while_compactions_are_far_behind() {
     let (_dir, db) = open();
     // With a limit of one byte, any compaction that is due is too much.
     for limit in ["soft_pending_compaction_bytes_limit", "hard_pending_compaction_bytes_limit"] {
         db.set_options(&[(limit, "1")]).unwrap();
         let next = full(buffer(0..200));
-        assert!((0..10 * BUFFERS_AT_ONCE).any(|_| (ingest(&db, &next), !suits(&db, &next)).1), "{limit}");
-        wait_until("compacted", || suits(&db, &next));
+        assert!((0..10 * BUFFERS_AT_ONCE).any(|_| (ingest(&db, &next), !suits(&db, &next, 0)).1), "{limit}");
+        wait_until("compacted", || suits(&db, &next, 0));
     }
 }
