@@ -119,6 +119,8 @@ pub use quic::metrics::{NetMetrics, NetStats, Reject, Traffic};
 #[doc(hidden)]
 pub use quic::reports::PeerTraffic;
 pub use quic::reports::Reports;
+#[doc(hidden)]
+pub use quic::requests::{NoStream, PeerConnection, RequestStream};
 pub use text::harmless;
 pub use tls::explain::explain;
 #[doc(hidden)]

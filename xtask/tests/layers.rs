@@ -62,7 +62,6 @@ fn replica_imports_point_one_way() {
         "machine",
         "members",
         "observer",
-        "reach",
         "sessions",
         "survey",
         "admission",

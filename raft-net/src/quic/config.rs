@@ -54,8 +54,8 @@ pub struct NetConfig {
     /// Sizes and times.
     pub limits: Limits,
     /// Whether nodes of the cluster may also connect as clients do, with their own certificates
-    /// ([`ClientEndpoint::forwarding`](crate::ClientEndpoint::forwarding)). They need not be peers: the receiver of the
-    /// clients decides what each may do.
+    /// ([`ClientEndpoint::forwarding`](crate::ClientEndpoint::forwarding)), and peers may send requests on the connection
+    /// that they have. A node that connects need not be a peer: the receiver of the clients decides what each may do.
     pub forwarding: bool,
     /// For all that this node sends, to peers and to clients.
     pub congestion_control: CongestionControl,
@@ -227,10 +227,10 @@ impl Limits {
         u32::try_from(self.max_snapshots.saturating_mul(2)).unwrap_or(u32::MAX)
     }
 
-    /// The receive and the send window of a connection, in bytes. They leave room for heartbeats when all snapshots and
-    /// the entries have filled their streams' windows.
+    /// The receive and the send window of a connection, in bytes. They leave room for heartbeats when all snapshots, the
+    /// entries, the forwarded requests and the replies to the peer's requests have filled their streams' windows.
     fn connection_windows(&self) -> (u32, u32) {
-        let streams = self.snapshot_streams().saturating_add(2);
+        let streams = self.snapshot_streams().saturating_add(4);
         let full = self.stream_receive_window.saturating_mul(streams);
         // quinn announces more room to the other end only when an eighth of the window is free.
         let least = full.saturating_add(full / 7);
@@ -341,7 +341,8 @@ mod tests {
         for limits in
             [default.clone(), default.clone().with_stream_window(256 << 10), Limits { max_snapshots: 64, ..default }]
         {
-            let full = u64::from(limits.stream_receive_window) * (u64::from(limits.snapshot_streams()) + 1);
+            // Beside the snapshots: entries, requests and replies.
+            let full = u64::from(limits.stream_receive_window) * (u64::from(limits.snapshot_streams()) + 3);
             let (receive, send) = limits.connection_windows();
             let told = u64::from(receive.min(send)) / 8 * 7;
             assert!(told > full, "{limits:?}");

@@ -9,7 +9,10 @@ use std::time::Duration;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use quinn::crypto::rustls::HandshakeData;
-use quinn::{ClientConfig, Connection, ConnectionError, Endpoint, Incoming, ServerConfig, TransportErrorCode, VarInt};
+use quinn::{
+    ClientConfig, Connection, ConnectionError, Endpoint, Incoming, RecvStream, SendStream, ServerConfig,
+    TransportErrorCode, VarInt,
+};
 use raft_core::{Envelope, GroupId, NodeId};
 use tokio::net::TcpListener;
 use tokio::runtime::Handle;
@@ -57,9 +60,17 @@ pub struct ClientConnection {
     /// The name in the client's certificate. For a node that [forwards](NetConfig::forwarding) it is
     /// like `node 2`, which no client can be called.
     pub name: String,
+    /// For a peer that forwards on the connection that it has as a peer: its stream. Then no other stream of the connection
+    /// is the receiver's, and the connection must not be closed.
+    #[doc(hidden)]
+    pub stream: Option<(SendStream, RecvStream)>,
 }
 
 impl ClientConnection {
+    pub(super) fn of_peer(peer: NodeId, connection: Connection, stream: (SendStream, RecvStream)) -> Self {
+        ClientConnection { connection, name: format!("node {peer}"), stream: Some(stream) }
+    }
+
     /// The node that a connection with this [`name`](Self::name) is from; `None` for a client.
     pub fn node_named(name: &str) -> Option<NodeId> {
         name.strip_prefix("node ")?.parse().ok().map(NodeId)
@@ -83,7 +94,7 @@ pub(crate) struct Shared {
     pub(crate) tls: watch::Sender<TlsIdentity>,
     pub(crate) dialling: Mutex<ClientConfig>,
     accepting: Mutex<ServerConfig>,
-    forwarding: bool,
+    pub(super) forwarding: bool,
     pub(crate) congestion_control: CongestionControl,
     tcp: bool,
     tcp_at_once: bool,
@@ -92,7 +103,7 @@ pub(crate) struct Shared {
     pub(crate) addresses_committed: watch::Sender<()>,
     /// Permits for the [`WIDE_CLIENTS`].
     wide_clients: Semaphore,
-    clients: mpsc::Sender<ClientConnection>,
+    pub(super) clients: mpsc::Sender<ClientConnection>,
     pub(crate) links: Mutex<BTreeMap<NodeId, Arc<Link>>>,
     handshakes: AtomicUsize,
     /// Handshakes in progress, by source: a peer's address, or the [`network`] of anybody else.
@@ -769,7 +780,7 @@ async fn serve_client(
     connection.set_max_concurrent_uni_streams(VarInt::from_u32(0));
     tracing::debug!(name, address = %connection.remote_address(), "client connected");
     let node = ClientConnection::node_named(&name);
-    if shared.clients.send(ClientConnection { connection: connection.clone(), name }).await.is_err() {
+    if shared.clients.send(ClientConnection { connection: connection.clone(), name, stream: None }).await.is_err() {
         CloseCode::Shutdown.close(&connection, "no client service");
     }
     // It may have opened unidirectional streams, which are allowed until it is known to be a client. Nobody would read them, and their data would stay in memory.

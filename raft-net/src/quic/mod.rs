@@ -1,9 +1,9 @@
 //! The transport over QUIC.
 //!
 //! An [`endpoint`] has a [`link`] for each peer. The node with the lower id [`dial`]s, and a [`session`] serves the
-//! connection, with a [`transfer`] for each snapshot. A [`client`] only dials. Nodes of different [`founding`]s
-//! refuse each other, and learn more of each other by an [`inquiry`]. Where UDP does not pass, or its [`loss`] is
-//! heavy, the packets travel over [`tcp`].
+//! connection, with a [`transfer`] for each snapshot and a stream for forwarded [`requests`]. A [`client`] only dials.
+//! Nodes of different [`founding`]s refuse each other, and learn more of each other by an [`inquiry`]. Where UDP does
+//! not pass, or its [`loss`] is heavy, the packets travel over [`tcp`].
 
 pub(crate) mod client;
 pub(crate) mod config;
@@ -21,6 +21,7 @@ pub(crate) mod metrics;
 mod mtu;
 mod refusal;
 pub(crate) mod reports;
+pub(crate) mod requests;
 mod reset;
 mod sender;
 mod session;

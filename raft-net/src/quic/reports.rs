@@ -19,6 +19,7 @@ use crate::quic::config::NetSettings;
 use crate::quic::endpoint::{Shared, speaks};
 use crate::quic::founding::Foundings;
 use crate::quic::link::Link;
+use crate::quic::requests::PeerConnection;
 use crate::quic::tcp::is_tunnel;
 use crate::tls::identity::{Protocol, TlsIdentity};
 
@@ -136,6 +137,13 @@ impl Reports {
         }
         let report = |peer| last.get(&(peer, self.topic)).map(|(_, report)| report.clone());
         connected.into_keys().map(|peer| (peer, report(peer))).collect()
+    }
+
+    /// The connection to `peer`, if there is one that can carry requests.
+    #[doc(hidden)]
+    pub fn for_requests(&self, peer: NodeId) -> Option<PeerConnection> {
+        let link = self.shared.upgrade()?.links.lock().get(&peer)?.clone();
+        link.connection().filter(|connection| speaks(connection, Protocol::Raft12)).map(PeerConnection)
     }
 
     /// The peers that are connected.

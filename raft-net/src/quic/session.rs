@@ -1,24 +1,27 @@
-//! A connection between two nodes at work: two streams out, two streams in, one task each; and one more for each snapshot.
+//! A connection between two nodes at work: two streams out, two streams in, one task each; one more for each snapshot;
+//! and a stream in each direction for forwarded requests.
 
 use std::pin::pin;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use quinn::{Connection, ConnectionError, RecvStream};
+use quinn::{Connection, ConnectionError, RecvStream, SendStream};
+use raft_core::NodeId;
 use tokio::task::JoinSet;
 
-use crate::quic::endpoint::{Shared, origin};
+use crate::quic::endpoint::{Shared, origin, speaks};
 use crate::quic::founding::{self, Heard};
 use crate::quic::link::{Link, Session, Stopped};
 use crate::quic::metrics::{Reject, bump};
 use crate::quic::refusal::{Outage, Refusal};
-use crate::quic::{statement, tcp, transfer};
+use crate::quic::{requests, statement, tcp, transfer};
 use crate::tls::explain::explain;
+use crate::tls::identity::Protocol;
 use crate::tls::pair::Shown;
 use crate::transport::Inbound;
 use crate::wire::close::CloseCode;
 use crate::wire::codec::Channel;
-use crate::wire::frame::FrameError;
+use crate::wire::frame::{FrameError, LENGTH_BYTES};
 use crate::wire::incarnation::{Incarnation, Unwelcome};
 use crate::wire::stream::{Batches, StreamReader, Violation};
 
@@ -162,12 +165,31 @@ async fn accept_streams(
                 Ok((reply, stream)) => {
                     // QUIC allows such a stream only once the session is in use.
                     let Some(&data_dir) = session.in_use.get() else { continue };
-                    tasks.spawn(transfer::receive(shared.clone(), (link.peer, data_dir), connection.clone(), reply, stream));
+                    tasks.spawn(serve_stream(shared.clone(), (link.peer, data_dir), connection.clone(), reply, stream));
                 }
                 Err(reason) => break reason,
             },
             Some(_) = tasks.join_next() => {}
         }
+    }
+}
+
+/// Serves a bidirectional stream of `peer`, which has `data_dir`. Its first bytes say whether it is for requests or a snapshot.
+async fn serve_stream(
+    shared: Arc<Shared>,
+    (peer, data_dir): (NodeId, u128),
+    connection: Connection,
+    reply: SendStream,
+    mut stream: RecvStream,
+) {
+    let mut head = [0; LENGTH_BYTES];
+    let Ok(Ok(())) = tokio::time::timeout(shared.limits.snapshot_stall, stream.read_exact(&mut head)).await else {
+        return;
+    };
+    if head == requests::MARK && speaks(&connection, Protocol::Raft12) {
+        requests::accept(&shared, peer, connection, reply, stream).await;
+    } else {
+        transfer::receive(shared, (peer, data_dir), connection, reply, stream, u32::from_le_bytes(head) as usize).await;
     }
 }
 
@@ -216,8 +238,8 @@ async fn put_in_use(shared: &Shared, link: &Link, session: &Arc<Session>, data_d
     };
     // Waits if the other stream's reader is doing this: so the link reset comes before the messages of both.
     session.in_use.get_or_try_init(begin).await?;
-    // From now on the peer may open streams for snapshots.
-    connection.set_max_concurrent_bi_streams(shared.limits.snapshot_streams().into());
+    // From now on the peer may open streams for snapshots, and one for its requests.
+    connection.set_max_concurrent_bi_streams((shared.limits.snapshot_streams() + 1).into());
     Ok(())
 }
 

@@ -19,7 +19,7 @@ use crate::quic::link::Link;
 use crate::quic::metrics::Reject;
 use crate::text::harmless;
 use crate::wire::close::CloseCode;
-use crate::wire::frame::{FrameError, FrameSink, LENGTH_BYTES};
+use crate::wire::frame::{FrameError, FrameSink};
 use crate::wire::snapshot::{
     HEADER_LIMIT, OutgoingSnapshot, REASON_LIMIT, RECEIVED_CHUNK, Refusal, SNAPSHOT_CHUNK, SnapshotError,
     SnapshotHeader, SnapshotProgress, SnapshotSink, SnapshotSource, decode_snapshot_header, encode_snapshot_header,
@@ -334,16 +334,17 @@ async fn read_verdict(
     }
 }
 
-/// Serves a stream on which `peer`, which has `data_dir`, offers a snapshot.
+/// Serves a stream on which `peer`, which has `data_dir`, offers a snapshot. The `length` of its header was read already.
 pub(crate) async fn receive(
     shared: Arc<Shared>,
     (peer, data_dir): (NodeId, u128),
     connection: Connection,
     mut reply: SendStream,
     mut stream: RecvStream,
+    length: usize,
 ) {
     let _ = reply.set_priority(PRIORITY);
-    match receive_checked(&shared, (peer, data_dir), &mut reply, &mut stream).await {
+    match receive_checked(&shared, (peer, data_dir), &mut reply, &mut stream, length).await {
         Ok(()) => {
             let _ = reply.write_all(&[0]).await;
         }
@@ -390,8 +391,9 @@ async fn receive_checked(
     (peer, data_dir): (NodeId, u128),
     reply: &mut SendStream,
     stream: &mut RecvStream,
+    length: usize,
 ) -> Result<(), Trouble> {
-    let header = read_header(shared, peer, stream).await?;
+    let header = read_header(shared, peer, stream, length).await?;
     let Some(receiver) = shared.receiver() else { return Err(Refusal::from("no snapshots are taken here").into()) };
     let permit = shared
         .receiving
@@ -434,12 +436,14 @@ async fn receive_checked(
     Ok(())
 }
 
-async fn read_header(shared: &Shared, peer: NodeId, stream: &mut RecvStream) -> Result<SnapshotHeader, Trouble> {
+async fn read_header(
+    shared: &Shared,
+    peer: NodeId,
+    stream: &mut RecvStream,
+    length: usize,
+) -> Result<SnapshotHeader, Trouble> {
     let stall = shared.limits.snapshot_stall;
     let gone = |error: SnapshotError| Trouble::Gone(error.to_string());
-    let mut length = [0; LENGTH_BYTES];
-    within(stall, stream.read_exact(&mut length)).await.map_err(gone)?;
-    let length = u32::from_le_bytes(length) as usize;
     if length > HEADER_LIMIT {
         return Err(FrameError::TooLarge { length, limit: HEADER_LIMIT }.into());
     }

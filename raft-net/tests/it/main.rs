@@ -20,6 +20,7 @@ mod over_tcp;
 mod refusals;
 mod relay;
 mod reports;
+mod requests;
 mod snapshots;
 mod support;
 mod tcp;

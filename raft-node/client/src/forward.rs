@@ -6,13 +6,16 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use raft_core::{GroupId, NodeId};
 use raft_net::founding::Stated;
-use raft_net::{ClientEndpoint, NetSettings, Reports, TlsIdentity};
+use raft_net::{ClientEndpoint, NetSettings, NoStream, Reports, TlsIdentity};
 use raft_node_api::protocol::{Request, Response};
 use tokio::sync::watch;
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout_at};
 
+use crate::link::Link;
 use crate::nodes::Nodes;
+use crate::peer_links::PeerLinks;
 use crate::search::Attempt;
+use crate::span::Span;
 use crate::{Client, Error, Inner};
 
 /// How long a node may be silent. A failover does not wait for this, because the caller hears of the election.
@@ -50,15 +53,29 @@ impl Dialler {
     /// # Errors
     /// [`Error::Config`]: there is no socket to be had.
     pub fn forwarder(&self) -> Result<Forwarder, Error> {
+        self.make(None)
+    }
+
+    /// Like [`forwarder`](Self::forwarder), but it dials only nodes that the transport with these `reports` has no connection
+    /// to, or that are too old to take requests on that connection. A node makes one, within the transport's runtime, and clones it.
+    ///
+    /// # Errors
+    /// As for `forwarder`.
+    pub fn forwarder_over(&self, reports: Reports) -> Result<Forwarder, Error> {
+        self.make(Some(PeerLinks::new(reports, SILENCE)))
+    }
+
+    fn make(&self, peers: Option<Arc<PeerLinks>>) -> Result<Forwarder, Error> {
         let tls = self.tls.borrow().clone();
         let mut settings = self.settings.clone();
         // A request waits for this dial, so it ends sooner than the dial of a peer: by default after 2 s.
         let dial_timeout = settings.limits.handshake_timeout / 3 * 2;
         settings.limits.handshake_timeout = dial_timeout;
+        settings.limits.keep_alive = settings.limits.keep_alive.max(settings.limits.idle_timeout / 3);
         let endpoint = ClientEndpoint::of_node(&tls, settings).map_err(|error| Error::Config(error.to_string()))?;
         let client = client_of(Nodes::of_node(endpoint, dial_timeout, SILENCE));
         let dialled = Dialled { client, tls, founding: Stated::Nothing };
-        Ok(Forwarder(Arc::new(Shared { dialler: self.clone(), dialled: Mutex::new(dialled) })))
+        Ok(Forwarder(Arc::new(Shared { dialler: self.clone(), peers, dialled: Mutex::new(dialled) })))
     }
 }
 
@@ -70,8 +87,15 @@ fn client_of(nodes: Nodes) -> Client {
 #[derive(Clone)]
 pub struct Forwarder(Arc<Shared>);
 
+impl std::fmt::Debug for Forwarder {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("Forwarder")
+    }
+}
+
 struct Shared {
     dialler: Dialler,
+    peers: Option<Arc<PeerLinks>>,
     dialled: Mutex<Dialled>,
 }
 
@@ -94,10 +118,10 @@ pub enum NoResponse {
 }
 
 impl Forwarder {
-    /// The connections to use now. They are made anew when the certificate was renewed, and when the founding id has
+    /// The dialled connections to use now. They are made anew when the certificate was renewed, and when the founding id has
     /// changed, because the present ones may lead to nodes of another founding.
     fn current(&self) -> Client {
-        let Shared { dialler, dialled } = &*self.0;
+        let Shared { dialler, dialled, .. } = &*self.0;
         let mut dialled = dialled.lock();
         let (tls, founding) = (dialler.tls.borrow(), *dialler.founding.borrow());
         if founding.id() != dialled.founding.id() || !tls.is_copy_of(&dialled.tls) {
@@ -111,7 +135,7 @@ impl Forwarder {
         dialled.client.clone()
     }
 
-    /// Says where a node is. A connection to another address is closed, but made again while the node answers only there.
+    /// Says where a node is dialled. A connection to another address is closed, but made again while the node answers only there.
     pub fn locate(&self, node: NodeId, address: String) {
         let nodes = &self.0.dialled.lock().client.inner.nodes;
         nodes.relocate(node, address);
@@ -123,28 +147,64 @@ impl Forwarder {
     /// # Errors
     /// [`NoResponse`] says whether the request may have arrived.
     pub async fn ask(&self, node: NodeId, request: &Request, end: Instant) -> Result<Response, NoResponse> {
-        let client = self.current();
-        match client.attempt(node, request, end, end).await {
+        let link = match &self.0.peers {
+            Some(peers) => peers.link(node, end).await,
+            None => Ok(None),
+        };
+        let attempt = match link {
+            Ok(Some(link)) => exchange(&link, request, end).await,
+            Ok(None) => {
+                let client = self.current();
+                match client.attempt(node, request, end, end).await {
+                    Attempt::NotSent(_) if client.inner.nodes.lacks_protocol(node) => {
+                        return Err(NoResponse::Unsupported);
+                    }
+                    attempt => attempt,
+                }
+            }
+            Err(NoStream::Lost(why)) => Attempt::NotSent(why),
+            Err(_) => return Err(NoResponse::Unsupported),
+        };
+        match attempt {
             Attempt::Response(response) => Ok(response),
-            Attempt::NotSent(_) if client.inner.nodes.lacks_protocol(node) => Err(NoResponse::Unsupported),
             Attempt::NotSent(why) => Err(NoResponse::NotSent(why)),
             Attempt::MaybeSent(why) | Attempt::Unusable(why) => Err(NoResponse::MaybeSent(why)),
         }
     }
 
-    /// A client over the same connections, for requests to one particular node. It gives that node so long to answer.
+    /// A client over the dialled connections, for requests to one particular node. It gives that node so long to answer.
     #[doc(hidden)]
     pub fn client(&self, timeout: Duration) -> Client {
         self.current().with_timeout(timeout)
     }
 
-    /// The port from which requests are sent.
+    /// The port from which nodes are dialled.
     pub fn port(&self) -> Option<u16> {
         self.current().inner.nodes.endpoint().local_addr().ok().map(|address| address.port())
     }
 
-    /// Closes the connections.
+    /// Closes the dialled connections.
     pub async fn close(&self) {
         self.current().close().await;
+    }
+}
+
+/// One attempt on a peer's link.
+async fn exchange(link: &Link, request: &Request, end: Instant) -> Attempt {
+    if !link.is_ready() && timeout_at(end, link.room()).await.is_err() {
+        return Attempt::NotSent("takes what is sent too slowly".into());
+    }
+    let span = Span { start: Instant::now(), end };
+    if span.start >= end {
+        // Its outcome would be unknown.
+        return Attempt::NotSent("there was no time left to ask it".into());
+    }
+    let outcome = match link.call(request) {
+        Ok(mut call) => call.outcome(span).await,
+        Err(error) => return error.into(),
+    };
+    match outcome {
+        Some(outcome) => outcome.map_or_else(Attempt::from, Attempt::Response),
+        None => Attempt::MaybeSent("no reply in time".into()),
     }
 }

@@ -63,6 +63,7 @@ mod kv;
 mod link;
 mod lookups;
 mod nodes;
+mod peer_links;
 mod pending;
 mod reach;
 mod readers;

@@ -1,4 +1,4 @@
-//! One connection to one node, shared by all of the program's requests to it.
+//! One stream to one node, shared by all of the program's requests to it.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -9,7 +9,7 @@ use foldhash::HashMap;
 use parking_lot::{Mutex, MutexGuard};
 use quinn::{Connection, ConnectionError, RecvStream, SendStream, VarInt};
 use raft_core::GroupId;
-use raft_net::{explain, harmless};
+use raft_net::{RequestStream, explain, harmless};
 use raft_node_api::protocol::{CLOSE_TOO_MANY, FrameError, FrameReader, Request, Response};
 use tokio::runtime::{self, Handle};
 use tokio::sync::Notify;
@@ -54,9 +54,11 @@ const LONG: usize = 16 << 10;
 /// more than the short request for a sign of life.
 const UPLOAD: u64 = 2;
 
-/// A connection with requests in progress.
+/// A stream with requests in progress.
 pub(crate) struct Link {
-    connection: Connection,
+    /// `None` on the connection between two peers, which outlasts the link. Only the link's tasks hold that one, because it
+    /// keeps the node's port in use.
+    own_connection: Option<Connection>,
     state: Mutex<State>,
     /// Wakes the writer.
     work: Notify,
@@ -64,6 +66,8 @@ pub(crate) struct Link {
     room: Notify,
     /// Wakes the watchdog.
     alarm: Notify,
+    /// Tells the reader that the link is closed.
+    end: Notify,
     /// Time between two turns of the watchdog.
     turn: Duration,
     /// The runtime of the link's tasks.
@@ -110,27 +114,44 @@ impl Link {
         silence: Duration,
         max_response_bytes: usize,
     ) -> Result<Arc<Link>, String> {
-        let (send, recv) = connection.open_bi().await.map_err(|e| explain(&e))?;
-        let (work, room, alarm) = Default::default();
+        let stream = connection.open_bi().await.map_err(|e| explain(&e))?;
+        Ok(Self::start(connection, true, stream, silence, max_response_bytes))
+    }
+
+    /// A link on a stream of the connection to a peer.
+    pub(crate) fn of_peer(stream: RequestStream, silence: Duration) -> Arc<Link> {
+        let RequestStream { connection, send, recv, .. } = stream;
+        Self::start(connection, false, (send, recv), silence, MAX_RESPONSE_BYTES)
+    }
+
+    fn start(
+        connection: Connection,
+        owns_connection: bool,
+        (send, recv): (SendStream, RecvStream),
+        silence: Duration,
+        max_response_bytes: usize,
+    ) -> Arc<Link> {
+        let (work, room, alarm, end) = Default::default();
         let (turn, runtime) = ((silence / SILENT_TURNS).max(Duration::from_millis(1)), Handle::current().id());
         let link = Arc::new(Link {
-            connection,
+            own_connection: owns_connection.then(|| connection.clone()),
             state: Mutex::default(),
             work,
             room,
             alarm,
+            end,
             turn,
             runtime,
             founding: Check::default(),
         });
-        let writer = tokio::spawn(link.clone().write(send));
+        let writer = tokio::spawn(link.clone().write(connection.clone(), ResetOnDrop(send)));
         let reading = CloseOnDrop(link.clone());
         tokio::spawn(async move {
-            let why = reading.0.read(recv, silence, max_response_bytes).await;
+            let why = reading.0.read(&connection, recv, silence, max_response_bytes).await;
             reading.0.close(&why);
             writer.abort();
         });
-        Ok(link)
+        link
     }
 
     /// Waits until fewer than [`MAX_UNSENT_BYTES`] wait to be sent.
@@ -204,9 +225,9 @@ impl Link {
         Some((state.turned_away?, state.closed.clone()?))
     }
 
-    /// Closes the connection; all waiting requests fail with `why`.
+    /// Closes the stream, and the connection if that is its own; all waiting requests fail with `why`.
     pub(crate) fn close(&self, why: &str) {
-        let is_turned_away = matches!(self.connection.close_reason(),
+        let is_turned_away = matches!(self.own_connection.as_ref().and_then(Connection::close_reason),
             Some(ConnectionError::ApplicationClosed(close)) if close.error_code == CLOSE_TOO_MANY.into());
         let (waiting, sent_below) = {
             let mut state = self.lock();
@@ -217,14 +238,17 @@ impl Link {
             (std::mem::take(&mut state.waiting), if is_turned_away { 0 } else { state.sent_below })
         };
         self.room.notify_waiters();
-        self.connection.close(VarInt::from_u32(0), why.as_bytes());
+        if let Some(connection) = &self.own_connection {
+            connection.close(VarInt::from_u32(0), why.as_bytes());
+        }
+        self.end.notify_one();
         for (id, waiter) in waiting {
             let error = if id < sent_below { LinkError::MaybeSent } else { LinkError::NotSent };
             waiter.end(Err(error(why.to_owned())));
         }
     }
 
-    async fn write(self: Arc<Self>, mut send: SendStream) {
+    async fn write(self: Arc<Self>, connection: Connection, mut send: ResetOnDrop) {
         loop {
             let bytes = {
                 let mut state = self.lock();
@@ -234,11 +258,11 @@ impl Link {
             self.room.notify_waiters();
             if bytes.is_empty() {
                 self.work.notified().await;
-            } else if let Err(error) = send.write_chunk(bytes).await {
+            } else if let Err(error) = send.0.write_chunk(bytes).await {
                 // If the whole connection is lost, the reader finds out as well, and may have responses to hand out
                 // before it closes the link.
-                if self.connection.close_reason().is_none() {
-                    self.close(&self.lost(&error));
+                if connection.close_reason().is_none() {
+                    self.close(&lost(&connection, &error));
                 }
                 return;
             }
@@ -246,13 +270,20 @@ impl Link {
     }
 
     /// Hands out responses until the connection ends; returns why it did.
-    async fn read(&self, mut recv: RecvStream, silence: Duration, max_response_bytes: usize) -> String {
+    async fn read(
+        &self,
+        connection: &Connection,
+        mut recv: RecvStream,
+        silence: Duration,
+        max_response_bytes: usize,
+    ) -> String {
         let mut reader = FrameReader::new(max_response_bytes);
         let mut chunks = [const { Bytes::new() }; 32];
         let mut turn = tokio::time::interval(self.turn);
         turn.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let (mut silent_turns, mut datagrams, mut dozes) = (0, 0, false);
         let mut reminded_at = Instant::now();
+        let mut end = pin!(self.end.notified());
         loop {
             tokio::select! {
                 biased;
@@ -268,13 +299,14 @@ impl Link {
                         }
                     }
                     Ok(None) => return "the node closed the stream".into(),
-                    Err(error) => return self.lost(&error),
+                    Err(error) => return lost(connection, &error),
                 },
+                () = &mut end => return "the link was closed".into(),
                 () = self.alarm.notified(), if dozes => dozes = false,
                 _ = turn.tick(), if !dozes => {
                     // The node cannot answer a long request before it has all of it, nor the request for a sign of life
                     // behind it.
-                    let before = std::mem::replace(&mut datagrams, self.connection.stats().udp_rx.datagrams);
+                    let before = std::mem::replace(&mut datagrams, connection.stats().udp_rx.datagrams);
                     let uploads = datagrams - before >= UPLOAD && self.lock().newest_long.is_some();
                     silent_turns = if self.expects_a_sign() && !uploads { silent_turns + 1 } else { 0 };
                     if silent_turns >= SILENT_TURNS {
@@ -291,14 +323,6 @@ impl Link {
     fn remind(&self) -> Instant {
         self.lock().waiting.values_mut().for_each(Waiter::remind);
         Instant::now()
-    }
-
-    /// Why the connection is gone, as the other end put it if it did; `error` by itself does not say.
-    fn lost(&self, error: &dyn std::error::Error) -> String {
-        match self.connection.close_reason() {
-            Some(reason) => format!("connection lost: {}", explain(&reason)),
-            None => format!("connection lost: {error}"),
-        }
     }
 
     /// Whether an answer is owed and nothing has arrived since the last turn; then the node is asked for a sign of life. Its
@@ -368,12 +392,30 @@ impl Link {
     }
 }
 
+/// Why the connection is gone, as the other end put it if it did; `error` by itself does not say.
+fn lost(connection: &Connection, error: &dyn std::error::Error) -> String {
+    match connection.close_reason() {
+        Some(reason) => format!("connection lost: {}", explain(&reason)),
+        None => format!("connection lost: {error}"),
+    }
+}
+
 /// Closes the link also if its task is dropped or panics: nobody would remind the requests that wait.
 struct CloseOnDrop(Arc<Link>);
 
 impl Drop for CloseOnDrop {
     fn drop(&mut self) {
         self.0.close("the connection's task has ended");
+    }
+}
+
+/// Discards what the stream has not sent. Otherwise that would take up a peer's connection beside the next stream.
+struct ResetOnDrop(SendStream);
+
+impl Drop for ResetOnDrop {
+    fn drop(&mut self) {
+        // An error means that the stream has ended already.
+        let _ = self.0.reset(VarInt::from_u32(0));
     }
 }
 

@@ -95,13 +95,11 @@ pub struct Router {
 }
 
 impl Router {
-    /// Must be called within a tokio runtime that lives as long as the node.
-    ///
     /// # Errors
-    /// The node has a transport of the user's, or there is no socket to be had.
+    /// The node does not accept forwarding, or has a transport of the user's.
     pub fn new(raft: Raft, policy: Policy) -> Result<Self, StartError> {
         let dialler = raft.dialler().ok_or(StartError::NoClients)?;
-        let forwarder = dialler.forwarder().map_err(|error| StartError::Setting(error.to_string()))?;
+        let forwarder = raft.forwarder().cloned().ok_or(StartError::Missing("accept_forwarding"))?;
         Ok(Router { raft, policy, dialler, forwarder })
     }
 

@@ -50,7 +50,7 @@ pub(super) struct Schedule {
 
 /// Why this node cannot stamp. The command has no effect, and is tried again.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("the leader has not heard the clocks of a majority of the voters, which it asks at their addresses")]
+#[error("the leader has not heard the clocks of a majority of the voters")]
 pub(super) struct Unheard;
 
 impl From<Unheard> for Response {

@@ -34,7 +34,6 @@ mod machine;
 mod members;
 #[cfg(feature = "monitoring")]
 mod observer;
-mod reach;
 mod sessions;
 mod survey;
 

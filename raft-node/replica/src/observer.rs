@@ -30,7 +30,7 @@ impl Application for Observer {
     }
 
     fn local_problem(&self, _: SystemTime) -> Option<String> {
-        let Some(cause) = self.damage.get() else { return self.shared.reach.lock().problem.clone() };
+        let cause = self.damage.get()?;
         Some(format!("{cause}. If you trust the disk, make a new snapshot, and then restart the node"))
     }
 

@@ -13,7 +13,7 @@ use raft_node_runtime::server::Checker;
 
 use super::replicated::Application;
 use super::shared::Shared;
-use super::{admission, reach, timekeeper, verify};
+use super::{admission, timekeeper, verify};
 
 pub(super) struct ReplicaService<A> {
     pub(super) router: Arc<Router>,
@@ -44,10 +44,6 @@ impl<A: Application> GroupService for ReplicaService<A> {
         self.shared.metrics()
     }
 
-    fn not_ready(&self) -> Option<String> {
-        self.shared.reach.lock().problem.clone()
-    }
-
     async fn run(self: Arc<Self>) {
         let ReplicaService { router, shared, .. } = &*self;
         let keep_time = async {
@@ -59,7 +55,6 @@ impl<A: Application> GroupService for ReplicaService<A> {
             verify::end_replay(router.raft.clone(), shared.clone()),
             shared.events.clone().follow(router.raft.clone()),
             keep_time,
-            reach::watch(router.clone(), shared.clone()),
         );
     }
 }

@@ -3,8 +3,6 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
 
-use parking_lot::Mutex;
-use raft_core::NodeId;
 use raft_node_cluster::status::{APP_REQUIRED_VERSION, APP_REQUIRES_TIME, APP_USES_TIME, APP_VERSION};
 
 use super::checksums::Checksums;
@@ -16,19 +14,8 @@ use super::readers::Readers;
 
 /// A node has this counter while it restores a snapshot.
 pub(super) const RESTORING: &str = "app.restoring";
-/// The lowest id among the peers that are connected, but cannot be reached at their addresses.
-pub(super) const UNREACHABLE_PEER: &str = "address.unreachable_peer";
 /// The CRC-32C of the address that a node tells the others, if it tells one. A status has only numbers for counters.
 pub(super) const OWN_ADDRESS: &str = "address.own_crc32c";
-
-/// Whether the members reach each other at the addresses in the log.
-#[derive(Default)]
-pub(super) struct Reach {
-    /// See [`UNREACHABLE_PEER`].
-    pub(super) unreachable: Option<NodeId>,
-    /// Why this node is unhealthy.
-    pub(super) problem: Option<String>,
-}
 
 pub(super) struct Shared {
     /// Of the application.
@@ -39,7 +26,6 @@ pub(super) struct Shared {
     pub(super) checksums: Checksums,
     pub(super) work: LongWork,
     pub(super) readers: Arc<Readers>,
-    pub(super) reach: Mutex<Reach>,
     /// This node's entry among its `peers`, which it tells the others.
     pub(super) own_address: OnceLock<String>,
 }
@@ -54,7 +40,6 @@ impl Shared {
             checksums: Checksums::default(),
             work: LongWork::default(),
             readers: Readers::new().into(),
-            reach: Mutex::default(),
             own_address: OnceLock::new(),
         }
     }
@@ -72,7 +57,6 @@ impl Shared {
             counters.extend(self.clock.counters());
         }
         counters.extend(self.checksums.counters());
-        counters.extend(self.reach.lock().unreachable.map(|peer| (UNREACHABLE_PEER, peer.0)));
         counters.extend(self.own_address.get().map(|address| (OWN_ADDRESS, address_counter(address))));
         if self.work.is_at(Work::Restore) {
             counters.push((RESTORING, 1));

@@ -15,7 +15,7 @@ use raft_node_api::joining::Goal;
 use raft_node_api::protocol::{Member, may_pass};
 use raft_node_api::sessions::{Route, has_expired};
 use raft_node_api::{Consistency, MemberInfo};
-use raft_node_client::Dialler;
+use raft_node_client::{Dialler, Forwarder};
 use smallvec::smallvec;
 use tokio::sync::{oneshot, watch};
 
@@ -59,6 +59,7 @@ pub(crate) struct Links {
     pub(crate) standing: watch::Receiver<Standing>,
     pub(crate) stopped: watch::Receiver<Stopped>,
     pub(crate) reports: Option<Reports>,
+    pub(crate) forwarder: Option<Forwarder>,
     pub(crate) lost_entries: Arc<AtomicBool>,
     pub(crate) checks: watch::Sender<Checks>,
     pub(crate) was_reverted: Arc<AtomicBool>,
@@ -341,6 +342,13 @@ impl Raft {
         self.reports().map(Dialler::of_transport)
     }
 
+    /// The way on which this node asks its members: the peers' own connections, where it can. Only a node that
+    /// [accepts forwarding](crate::Builder::accept_forwarding) has one.
+    #[doc(hidden)]
+    pub fn forwarder(&self) -> Option<&Forwarder> {
+        self.links.forwarder.as_ref()
+    }
+
     /// The founding ids of this node and its peers. With a transport of the user's there are none.
     #[doc(hidden)]
     pub fn foundings(&self) -> Foundings {
@@ -467,6 +475,7 @@ mod tests {
             standing: watch::channel(Standing::default()).1,
             stopped: watch::channel(Stopped::default()).1,
             reports: None,
+            forwarder: None,
             lost_entries: Arc::default(),
             checks: watch::Sender::default(),
             was_reverted: Arc::default(),

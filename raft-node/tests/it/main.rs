@@ -57,3 +57,4 @@ mod synced_files;
 mod transfer;
 mod tutorial;
 mod two_clusters;
+mod without_udp;

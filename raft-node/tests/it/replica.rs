@@ -337,7 +337,7 @@ async fn a_damaged_replica_is_rebuilt_if_its_program_wants_that() {
     }
 }
 
-/// A node from `Raft::builder` does not offer the protocol of forwarding.
+/// A node from `Raft::builder` takes no forwarded requests.
 #[tokio::test]
 async fn a_leader_that_takes_no_forwarded_requests_is_named() {
     let site = Site::new(2);
@@ -345,12 +345,18 @@ async fn a_leader_that_takes_no_forwarded_requests_is_named() {
     let builder = Raft::builder(machine).identity(NodeId(1), "site").tls(site.node_tls(1));
     let builder = builder.data_dir(site.dir.path().join("1")).listen(site.address(1).parse().unwrap());
     let old = builder.peers(site.addresses.clone()).start().await.unwrap();
-    let new = site.builder(Sum::default(), 2, &[1, 2]).tune(never_leads).start().await.unwrap();
+    let new = site.builder(Sum::default(), 2, &[1, 2]).metrics("127.0.0.1:0".parse().unwrap());
+    let new = new.tune(never_leads).start().await.unwrap();
     assert_refused(
         new.submit(Command::Add(1)).await,
         "node 1 takes no requests from other nodes: it was not started as a `Replica`",
     );
     assert_eq!(new.read(|state| state.sum).await, Ok(0));
+    let is_unhealthy = async || {
+        let health = crate::replica_operations::get(new.metrics_address().unwrap(), "/health").await;
+        health.contains("it cannot forward writes to its leader: node 1 takes no requests").then_some(())
+    };
+    crate::groups::sleep::eventually("its health says so", is_unhealthy).await;
     new.shutdown().await.unwrap();
     old.shutdown();
     old.stopped().await.unwrap();

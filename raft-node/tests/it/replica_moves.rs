@@ -1,6 +1,5 @@
 //! A replica that comes back at another address.
 
-use raft_node::client::{Client, ClientConfig};
 use raft_node::{App, NodeId, Replica, ReplicaBuilder};
 use serde::{Deserialize, Serialize};
 
@@ -11,7 +10,7 @@ use crate::replica_operations::get;
 const MOVER: NodeId = NodeId(2);
 
 #[derive(Serialize, Deserialize)]
-struct Count(u64);
+pub(crate) struct Count(pub(crate) u64);
 
 impl App for Count {
     type Command = ();
@@ -52,24 +51,19 @@ async fn is_known_at(node: &Replica<Count>, address: &str) {
 }
 
 #[tokio::test]
-async fn a_node_that_has_moved_is_unhealthy_until_it_gets_its_address_even_if_it_leads() {
+async fn a_node_that_has_moved_and_leads_takes_the_writes_of_the_others() {
     let site = Site::new(3);
     let one = left_alone(&site).await;
     let two = mover(&site, 3).start().await.unwrap();
-    let client =
-        Client::new(ClientConfig::new([(MOVER, site.address(3).to_owned())].into(), site.client_tls())).unwrap();
-    let says = async |words: &str| client.status(MOVER).await.ok().filter(|status| status.not_ready.contains(words));
-    eventually("it says so itself", async || says("the other members cannot reach it").await).await;
-
     make_leader(&one).await;
-    let health = async |words: &str| get(one.metrics_address().unwrap(), "/health").await.contains(words).then_some(());
-    eventually("its follower says so", async || health("If node 2 has moved").await).await;
+    assert_eq!(one.submit(()).await, Ok(1));
+    assert_eq!(one.raft().addresses().borrow()[&MOVER], site.address(2));
+    let is_healthy = async || get(one.metrics_address().unwrap(), "/health").await.contains(" 200 ").then_some(());
+    eventually("node 1 is healthy", is_healthy).await;
 
     one.update_address(MOVER, site.address(3)).await.unwrap();
     is_known_at(&one, site.address(3)).await;
-    assert_eq!(one.submit(()).await, Ok(1));
-    eventually("node 1 is healthy", async || health(" 200 ").await).await;
-    eventually("node 2 is healthy", async || says("").await.filter(|status| status.not_ready.is_empty())).await;
+    assert_eq!(one.submit(()).await, Ok(2));
     one.shutdown().await.unwrap();
     two.shutdown().await.unwrap();
 }

@@ -7,8 +7,10 @@ use std::time::Duration;
 use bytes::Bytes;
 use raft_node_api::Consistency;
 use raft_node_runtime::Raft;
+use tokio::time::Instant;
 
 use super::findings::{Findings, Problems};
+use crate::status;
 
 /// How long a node may take for its status, or for a linearizable read.
 pub(super) const ANSWER_WITHIN: Duration = Duration::from_secs(2);
@@ -98,9 +100,26 @@ impl Health {
             return Err(why);
         }
         // Whatever the node believes: this takes a leader with a majority, all committed entries, and the state machine.
-        self.read(Consistency::Linearizable, ANSWER_WITHIN, "it cannot serve a linearizable read").await?;
+        let read = self.read(Consistency::Linearizable, ANSWER_WITHIN, "it cannot serve a linearizable read");
+        let (read, forwards) = tokio::join!(read, self.reaches_leader());
+        read.and(forwards)?;
         let lacks = self.condition.as_ref().and_then(|lacks| lacks());
         lacks.or_else(|| self.findings.node.application.lacks()).map_or(Ok(()), Err)
+    }
+
+    /// Asks the leader for its status, on the way that a forwarded write takes.
+    async fn reaches_leader(&self) -> Result<(), String> {
+        let mut leaders = self.raft.leader();
+        let leader = leaders.borrow_and_update().filter(|leader| *leader != self.raft.id());
+        let (Some(leader), Some(forwarder)) = (leader, self.raft.forwarder()) else { return Ok(()) };
+        tokio::select! {
+            biased;
+            // The read tells whether there is a new leader.
+            _ = leaders.changed() => Ok(()),
+            answer = status::fetch(forwarder, leader, Instant::now() + ANSWER_WITHIN) => {
+                answer.map(drop).map_err(|miss| format!("it cannot forward writes to its leader: {miss}"))
+            }
+        }
     }
 
     async fn is_alive(&self) -> Result<(), String> {

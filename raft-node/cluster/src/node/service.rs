@@ -43,11 +43,6 @@ pub trait GroupService: Send + Sync + 'static {
         BTreeMap::new()
     }
 
-    /// Why clients cannot use a node that is not monitored.
-    fn not_ready(&self) -> Option<String> {
-        None
-    }
-
     /// Its work in the background. It is cancelled when the node has stopped.
     fn run(self: Arc<Self>) -> impl Future<Output = ()> + Send;
 }
@@ -59,13 +54,12 @@ pub(super) fn attach<S: GroupService>(
     repair: &Repair,
     group: &Arc<S>,
 ) -> io::Result<Service> {
-    let [admitting, handling, rewriting, counting, asked] = std::array::from_fn(|_| group.clone());
+    let [admitting, handling, rewriting, counting] = std::array::from_fn(|_| group.clone());
     let port = port
         .admission(repair.admission(raft, Arc::new(move |caller, request| admitting.admit(caller, request))))
         .handler(move |caller, request| handling.handle(caller, request))
         .rewrite(move |command| rewriting.rewrite(command))
-        .metrics(Arc::new(move || counting.counters()))
-        .not_ready(move || asked.not_ready());
+        .metrics(Arc::new(move || counting.counters()));
     Ok(match group.checker()? {
         Some(checker) => port.checker(checker),
         None => port,

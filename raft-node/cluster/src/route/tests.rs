@@ -49,7 +49,7 @@ async fn send(policy: Policy, repeat: Repeat, responses: &[Response]) -> Result<
     let tls = TlsIdentity::from_pem(&ca.credentials().cert_pem, &node.cert_pem, &node.key_pem).unwrap();
     let dir = tempfile::tempdir().unwrap();
     let builder = Raft::builder(Idle(LogIndex::ZERO)).identity(NodeId(1), "test").data_dir(dir.path());
-    let raft = builder.listen("127.0.0.1:0".parse().unwrap()).tls(tls).start().await.unwrap();
+    let raft = builder.listen("127.0.0.1:0".parse().unwrap()).tls(tls).accept_forwarding().start().await.unwrap();
     raft.leader().wait_for(Option::is_some).await.unwrap();
 
     let router = Router::new(raft.clone(), policy).unwrap();

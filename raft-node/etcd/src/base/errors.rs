@@ -94,7 +94,7 @@ impl From<Error> for Status {
     fn from(error: Error) -> Status {
         let code = match error {
             Error::Refused(failure) => return failure.into(),
-            Error::NoLeader | Error::TimedOut | Error::Stopped => Code::Unavailable,
+            Error::NoLeader | Error::Unreachable(_) | Error::TimedOut | Error::Stopped => Code::Unavailable,
             Error::Busy | Error::NoSpace => Code::ResourceExhausted,
             Error::Rejected(_) | Error::NotYet(_) => Code::FailedPrecondition,
         };

@@ -67,6 +67,9 @@ pub enum Error {
     Refused(#[from] Failure),
     #[error("no leader")]
     NoLeader,
+    /// There is a leader, but the request could not be sent to it, for this reason.
+    #[error("cannot forward to the leader: {0}")]
+    Unreachable(String),
     #[error("request timed out")]
     TimedOut,
     #[error("too many requests")]
@@ -93,8 +96,8 @@ impl Error {
     /// For a request whose last attempt has ended with `miss`.
     fn of(miss: Miss) -> Self {
         match miss {
-            Miss::NoLeader | Miss::NotLeader(_) | Miss::Stopping(_) | Miss::NotSent(..) => Error::NoLeader,
-            Miss::Unconfirmed | Miss::Unsupported(_) => Error::NoLeader,
+            Miss::NoLeader | Miss::NotLeader(_) | Miss::Stopping(_) | Miss::Unconfirmed => Error::NoLeader,
+            Miss::NotSent(..) | Miss::Unsupported(_) => Error::Unreachable(miss.to_string()),
             // This node was removed. With this error, clients try another.
             Miss::BadRequest(_) => Error::NoLeader,
             Miss::Unanswered | Miss::InDoubt(_) => Error::TimedOut,
@@ -108,7 +111,7 @@ impl Error {
 
     /// Whether the same request may succeed later at this node.
     pub fn is_passing(&self) -> bool {
-        matches!(self, Error::NoLeader | Error::TimedOut | Error::Busy)
+        matches!(self, Error::NoLeader | Error::Unreachable(_) | Error::TimedOut | Error::Busy)
     }
 }
 

@@ -11,6 +11,7 @@ use raft_core::driver::Driver;
 use raft_core::{Config, GroupId, Instant, LogId, LogIndex, Membership, NodeId, Raft as Core, Recovered, SnapshotMeta};
 use raft_net::Reports;
 use raft_node_api::{RestoreError, StateMachine};
+use raft_node_client::Forwarder;
 use raft_storage::{RecoveredLog, Storage, StorageError, StoreReader, head_start};
 use tokio::sync::mpsc::UnboundedSender;
 use tokio::sync::watch;
@@ -78,6 +79,7 @@ pub(crate) struct Tools {
     pub(crate) doorkeeper: Doorkeeper,
     pub(crate) standing: watch::Receiver<Standing>,
     pub(crate) reports: Option<Reports>,
+    pub(crate) forwarder: Option<Forwarder>,
     /// Metrics of the node. Each group has its own metrics of snapshots.
     pub(crate) metrics: Metrics,
     pub(crate) limiter: Arc<RateLimiter>,
@@ -161,6 +163,29 @@ impl Tools {
     pub(crate) fn now(&self) -> Instant {
         self.clock.now()
     }
+
+    /// What connects a handle with the group that has the state `own` and these channels.
+    fn links(
+        &self,
+        own: &GroupState,
+        leader: watch::Receiver<Option<NodeId>>,
+        addresses: watch::Receiver<BTreeMap<NodeId, String>>,
+        stopped: watch::Receiver<Stopped>,
+    ) -> Links {
+        Links {
+            requests: Arc::new(self.requests.clone()),
+            leader,
+            addresses,
+            standing: self.standing.clone(),
+            stopped,
+            reports: self.reports.clone(),
+            forwarder: self.forwarder.clone(),
+            lost_entries: own.lost_entries.clone(),
+            checks: watch::Sender::default(),
+            was_reverted: own.was_reverted.clone(),
+            advice: self.advice,
+        }
+    }
 }
 
 /// Opens a group. Blocks while the writer recovers the log and the state machine is restored, so the running loop must
@@ -239,18 +264,7 @@ pub(crate) fn open<M: StateMachine>(
     let (leader, leader_seen) = watch::channel(None);
     let (stopped, stopped_seen) = watch::channel(Stopped::default());
     let (published, addresses) = watch::channel(BTreeMap::new());
-    let links = Links {
-        requests: Arc::new(tools.requests.clone()),
-        leader: leader_seen,
-        addresses,
-        standing: tools.standing.clone(),
-        stopped: stopped_seen,
-        reports: tools.reports.clone(),
-        lost_entries: own.lost_entries.clone(),
-        checks: watch::Sender::default(),
-        was_reverted: own.was_reverted.clone(),
-        advice: tools.advice,
-    };
+    let links = tools.links(&own, leader_seen, addresses, stopped_seen);
     let group = Group {
         driver: Driver::new(core),
         own,

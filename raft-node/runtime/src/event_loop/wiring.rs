@@ -10,6 +10,7 @@ use std::time::Duration;
 use raft_core::NodeId;
 use raft_net::{ClientConnection, Inbound, Reports, Transport};
 use raft_node_api::MemberInfo;
+use raft_node_client::Forwarder;
 use raft_storage::{Storage, StoreReader};
 use tokio::runtime::Handle;
 use tokio::sync::mpsc::UnboundedSender;
@@ -84,6 +85,8 @@ pub(crate) struct Parts<S, T> {
     pub(crate) monitor: Option<Monitor>,
     /// Only with the built-in transport.
     pub(crate) reports: Option<Reports>,
+    /// Only for a node that accepts forwarding.
+    pub(crate) forwarder: Option<Forwarder>,
     /// Only with the built-in storage.
     pub(crate) log: Option<StoreReader>,
 }
@@ -105,6 +108,7 @@ impl<S: Storage, T> Parts<S, T> {
             wait: None,
             monitor: None,
             reports: None,
+            forwarder: None,
             log: None,
         }
     }
@@ -194,6 +198,7 @@ pub(crate) fn wire<S: Storage, T: Transport, H>(
         doorkeeper: doorkeeper.clone(),
         standing: reception.watch(),
         reports: reports.clone(),
+        forwarder: parts.forwarder,
         metrics: metrics.clone(),
         limiter: limiter.clone(),
         call_off: CallOff::default(),

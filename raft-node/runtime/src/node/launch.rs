@@ -267,13 +267,15 @@ impl Start {
             let address = Some(transport.local_addr()?);
             let metrics =
                 Metrics { storage: Some(storage.metrics()), net: Some(transport.metrics()), ..Metrics::default() };
-            let (clients, reports) = (Some(clients), Some(transport.reports()));
+            let reports = transport.reports();
+            let forwarder = forwarding.then(|| Dialler::of_transport(&reports).forwarder_over(reports.clone()));
+            let forwarder = forwarder.transpose().map_err(|error| StartError::Setting(error.to_string()))?;
             Ok(Parts {
                 log: Some(storage.reader()),
                 storage,
                 transport,
                 network,
-                clients,
+                clients: Some(clients),
                 address,
                 metrics,
                 incarnation,
@@ -282,7 +284,8 @@ impl Start {
                 room,
                 wait,
                 monitor,
-                reports,
+                reports: Some(reports),
+                forwarder,
             })
         };
         Ok((site, Box::new(open)))

@@ -175,6 +175,12 @@ impl Service {
     pub async fn run(self, mut clients: mpsc::Receiver<ClientConnection>) {
         let service = Arc::new(self);
         while let Some(client) = clients.recv().await {
+            // The transport limits the streams of each peer, and clients must not crowd those out.
+            if client.stream.is_some() {
+                let service = service.clone();
+                tokio::spawn(async move { service.serve(client).await });
+                continue;
+            }
             if service.connections.load(Ordering::Relaxed) >= service.limits.connections {
                 tracing::warn!(client = client.name, limit = service.limits.connections, "too many client connections");
                 client.connection.close(CLOSE_TOO_MANY.into(), b"too many connections");
@@ -187,17 +193,16 @@ impl Service {
     }
 
     async fn serve(&self, client: ClientConnection) {
-        let ClientConnection { connection, name } = client;
-        // QUIC announces a stream with its first data: here, with the first request. A client may connect long before
-        // it has any, and its connection counts like all others.
-        let Ok((send, recv)) = connection.accept_bi().await else { return };
-        let another = connection.clone();
-        tokio::spawn(async move {
-            // A second stream would not be read, and what comes on it would stay in memory.
-            if another.accept_bi().await.is_ok() {
-                another.close(CLOSE_PROTOCOL, b"one stream is enough");
+        let ClientConnection { connection, name, stream } = client;
+        // A peer's connection also carries Raft's messages, so there only the stream ends.
+        let is_own_connection = stream.is_none();
+        let close = |code, reason: &[u8]| {
+            if is_own_connection {
+                connection.close(code, reason);
             }
-        });
+        };
+        let stream = if is_own_connection { only_stream(&connection).await } else { stream };
+        let Some((send, recv)) = stream else { return };
         let allowance = self.clients.allowance(&name, self.limits.in_flight);
         let sink = Arc::new(ConnectionSink::new(allowance, self.limits.reply_bytes, self.addresses()));
         let _closing = Closing(sink.clone());
@@ -211,16 +216,16 @@ impl Service {
                 }
                 // An error would be the writer's panic. The connection is closed in any case.
                 let _ = (&mut writer).await;
-                connection.close(CLOSE_DONE, b"done");
+                close(CLOSE_DONE, b"done");
             }
             Err(ReadFailure::Protocol(error)) => {
                 tracing::warn!(client = name, %error, "closing a client connection");
-                connection.close(CLOSE_PROTOCOL, error.to_string().as_bytes());
+                close(CLOSE_PROTOCOL, error.to_string().as_bytes());
             }
             Err(ReadFailure::Lost(error)) => {
                 tracing::debug!(client = name, %error, "client connection lost");
                 // When only the stream is gone, the connection is of no use.
-                connection.close(CLOSE_PROTOCOL, error.as_bytes());
+                close(CLOSE_PROTOCOL, error.as_bytes());
             }
         }
         writer.abort();
@@ -437,6 +442,21 @@ impl Service {
             metrics,
         }
     }
+}
+
+/// The first stream of a client's own connection. A second one ends the connection.
+async fn only_stream(connection: &Connection) -> Option<(SendStream, RecvStream)> {
+    // QUIC announces a stream with its first data: here, with the first request. A client may connect long before
+    // it has any, and its connection counts like all others.
+    let first = connection.accept_bi().await.ok()?;
+    let another = connection.clone();
+    tokio::spawn(async move {
+        // A second stream would not be read, and what comes on it would stay in memory.
+        if another.accept_bi().await.is_ok() {
+            another.close(CLOSE_PROTOCOL, b"one stream is enough");
+        }
+    });
+    Some(first)
 }
 
 /// Counts as one connection until it is dropped, also by a panic in the user's [`Admission`] or [`Metrics`].

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use raft_core::NodeId;
+use raft_net::Reports;
 use raft_net::founding::Stated;
 use raft_node_api::protocol::{Lag, NodeStatus};
 use raft_node_client::Forwarder;
@@ -103,17 +104,18 @@ impl Surveyor {
     }
 }
 
-/// Connects anew each time, so that a page which nobody looks at costs nothing. States no founding id, because the page
-/// is to show a node of another cluster, too.
+/// Dials the members that are not connected anew each time, so that a page which nobody looks at costs nothing. States no
+/// founding id to those, because the page is to show a node of another cluster, too.
 async fn ask_all(raft: &Raft, addresses: BTreeMap<NodeId, String>) -> Answers {
     let Some(dialler) = raft.dialler() else { return Answers::new() };
     let forwarder = match dialler.stating(Stated::Nothing).forwarder() {
         Ok(forwarder) => forwarder,
         Err(error) => return addresses.into_keys().map(|id| (id, Err(error.to_string()))).collect(),
     };
+    let connected = raft.reports().map(Reports::connected_peers).unwrap_or_default();
     let answers = join_all(addresses.into_iter().map(|(id, address)| {
         forwarder.locate(id, address);
-        let forwarder = &forwarder;
+        let forwarder = raft.forwarder().filter(|_| connected.contains(&id)).unwrap_or(&forwarder);
         async move { (id, ask(forwarder, id).await) }
     }));
     let answers = answers.await.into_iter().collect();
