@@ -95,6 +95,8 @@ pub mod durable;
 #[doc(hidden)]
 pub mod fuzzing;
 pub mod memory;
+#[doc(hidden)]
+pub mod ports;
 mod quic;
 mod text;
 mod tls;

@@ -20,7 +20,7 @@ fn core_imports_point_one_way() {
 
 #[test]
 fn net_imports_point_one_way() {
-    check("raft-net", &["text", "durable", "tls", "wire", "transport", "quic", "memory", "fuzzing"]);
+    check("raft-net", &["text", "durable", "ports", "tls", "wire", "transport", "quic", "memory", "fuzzing"]);
 }
 
 #[test]

@@ -159,7 +159,7 @@ pub struct Limits {
     pub dial_backoff_min: Duration,
     /// Longest wait before any retry of a dial.
     pub dial_backoff_max: Duration,
-    /// Most client connections at a time; more are refused.
+    /// Most client connections at a time. A further client displaces an idle or stalled connection, or else is refused.
     pub max_clients: usize,
     /// Requests (bidirectional streams) a client may have open at a time.
     pub max_client_streams: u32,

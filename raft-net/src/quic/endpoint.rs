@@ -19,6 +19,7 @@ use tokio::runtime::Handle;
 use tokio::sync::{Semaphore, mpsc, watch};
 use tokio::task::AbortHandle;
 
+use crate::ports::{Activity, CLIENT_TIMEOUT, Mark, OpenFiles, Origin, Places, network};
 use crate::quic::config::{Limits, NetConfig, NetSettings, with_first_windows};
 use crate::quic::congestion::CongestionControl;
 use crate::quic::dial::{Dial, keep_dialling, keep_knocking};
@@ -31,7 +32,6 @@ use crate::quic::metrics::{NetMetrics, Reject, bump};
 use crate::quic::refusal::{Refusal, Seldom, TurnedAway};
 use crate::quic::reports::Reports;
 use crate::quic::sender::Lookups;
-use crate::quic::socket::network;
 use crate::quic::statement::{self, Misdirected};
 use crate::quic::{inquiry, mtu, session, tcp, transfer};
 use crate::tls::explain::explain;
@@ -49,6 +49,8 @@ use crate::wire::snapshot::{OutgoingSnapshot, SnapshotError, SnapshotReceiver};
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 /// Clients that have large windows at a time. The memory for those must not grow with the number of clients.
 const WIDE_CLIENTS: usize = 16;
+/// Most connections on which other nodes act as clients. They have places of their own, which no client can take.
+const MAX_NODE_CLIENTS: usize = 256;
 /// Round trip from which a client needs large windows.
 const DISTANT: Duration = Duration::from_millis(5);
 
@@ -64,11 +66,23 @@ pub struct ClientConnection {
     /// is the receiver's, and the connection must not be closed.
     #[doc(hidden)]
     pub stream: Option<(SendStream, RecvStream)>,
+    activity: Arc<Activity>,
+    /// Keeps the connection from being displaced by a new client.
+    served: Option<Mark>,
 }
 
 impl ClientConnection {
+    /// For a receiver that reports what the client does. From now on, an idle connection may be displaced.
+    #[doc(hidden)]
+    pub fn report_activity(&mut self) -> Arc<Activity> {
+        self.served = None;
+        self.activity.clone()
+    }
+
+    /// A peer's stream has no place, so nobody looks at its activity.
     pub(super) fn of_peer(peer: NodeId, connection: Connection, stream: (SendStream, RecvStream)) -> Self {
-        ClientConnection { connection, name: format!("node {peer}"), stream: Some(stream) }
+        let name = format!("node {peer}");
+        ClientConnection { connection, name, stream: Some(stream), activity: Activity::new(), served: None }
     }
 
     /// The node that a connection with this [`name`](Self::name) is from; `None` for a client.
@@ -104,6 +118,10 @@ pub(crate) struct Shared {
     /// Permits for the [`WIDE_CLIENTS`].
     wide_clients: Semaphore,
     pub(super) clients: mpsc::Sender<ClientConnection>,
+    client_places: Arc<Places>,
+    node_client_places: Arc<Places>,
+    /// For the connections of all TCP listeners, until their callers are known.
+    stranger_places: Arc<Places>,
     pub(crate) links: Mutex<BTreeMap<NodeId, Arc<Link>>>,
     handshakes: AtomicUsize,
     /// Handshakes in progress, by source: a peer's address, or the [`network`] of anybody else.
@@ -303,6 +321,8 @@ impl QuicTransport {
         let server = accepting(&tls, &limits, forwarding, congestion_control)?;
         let sockets = Sockets::bind(listen, &listen_at_each, tcp, &limits)?;
         let (endpoints, listeners) = Endpoints::of_node(sockets, &server, data_dir.as_deref(), &limits)?;
+        let files = OpenFiles::of_process();
+        let client_places = Places::with_files(limits.max_clients, files.native_clients, CLIENT_TIMEOUT);
         let shared = Arc::new(Shared {
             node,
             cluster,
@@ -323,8 +343,12 @@ impl QuicTransport {
             sending: Semaphore::new(limits.max_snapshots),
             receiving: Semaphore::new(limits.max_snapshots),
             receiver: Mutex::new(None),
+            // The handshake may take its time, and so may the caller's statement.
+            stranger_places: Places::new(files.strangers, limits.handshake_timeout.saturating_mul(2)),
+            node_client_places: Places::with_files(MAX_NODE_CLIENTS, files.strangers, CLIENT_TIMEOUT),
             limits,
-            metrics: Arc::new(NetMetrics::default()),
+            metrics: Arc::new(NetMetrics::with_client_places(client_places.clone())),
+            client_places,
             endpoints,
             inbound,
             clients,
@@ -474,9 +498,8 @@ pub(crate) fn dialling(
 }
 
 async fn accept_tcp(shared: Arc<Shared>, listener: TcpListener) {
-    // The handshake may take its time, and so may the caller's statement.
-    let timeout = shared.limits.handshake_timeout.saturating_mul(2);
-    tcp::accept(listener, shared.endpoints.tunnels.clone(), timeout, |ip| shared.has_peer_at(ip)).await;
+    let (tunnels, strangers) = (shared.endpoints.tunnels.clone(), shared.stranger_places.clone());
+    tcp::accept(listener, tunnels, strangers, |ip| shared.has_peer_at(ip)).await;
 }
 
 /// Accepts until the endpoint is closed.
@@ -773,14 +796,21 @@ async fn serve_client(
     shown: &Shown,
     stated_address: Option<String>,
 ) {
-    if !shared.metrics.admit_client(&connection, &name, shared.limits.max_clients) {
+    let node = ClientConnection::node_named(&name);
+    let places = if node.is_some() { &shared.node_client_places } else { &shared.client_places };
+    let has_file = tcp::is_tunnel(connection.remote_address());
+    let Some(place) = places.admit_with(Origin::Client(name.clone()), has_file).await else {
         return shared.reject_client(&connection, Reject::Busy, CloseCode::Busy, "too many clients");
-    }
+    };
+    let activity = place.activity().clone();
+    let served = Some(activity.serving());
+    activity.set_unfinished(false);
+    shared.metrics.add_client(&connection, &name);
     connection.set_max_concurrent_bi_streams(VarInt::from_u32(shared.limits.max_client_streams));
     connection.set_max_concurrent_uni_streams(VarInt::from_u32(0));
     tracing::debug!(name, address = %connection.remote_address(), "client connected");
-    let node = ClientConnection::node_named(&name);
-    if shared.clients.send(ClientConnection { connection: connection.clone(), name, stream: None }).await.is_err() {
+    let client = ClientConnection { connection: connection.clone(), name, stream: None, activity, served };
+    if shared.clients.send(client).await.is_err() {
         CloseCode::Shutdown.close(&connection, "no client service");
     }
     // It may have opened unidirectional streams, which are allowed until it is known to be a client. Nobody would read them, and their data would stay in memory.
@@ -798,6 +828,9 @@ async fn serve_client(
         || node.and_then(|node| shared.address_of(node)).or_else(|| stated_address.clone()).unwrap_or_default();
     tokio::select! {
         () = stop_streams => {}
+        eviction = place.evicted() => {
+            shared.reject_client(&connection, Reject::Busy, CloseCode::Busy, &eviction.to_string());
+        }
         () = statement::secret_refused(shared.tls.subscribe(), shown, address) => shared.cut_off_secret(&connection),
         () = other_founding => {}
         () = widen_if_distant(shared, &connection, node.is_some()) => {}

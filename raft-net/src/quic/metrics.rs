@@ -1,6 +1,7 @@
 //! Counters.
 
 use std::panic::{RefUnwindSafe, UnwindSafe};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Instant;
 
@@ -8,6 +9,7 @@ use parking_lot::Mutex;
 use quinn::Connection;
 use serde::Serialize;
 
+use crate::ports::Places;
 use crate::wire::codec::Channel;
 
 /// Why a connection, or an attempt at one, was refused or cut off.
@@ -143,6 +145,7 @@ pub struct NetMetrics {
     pub(crate) peers_connected: AtomicU64,
     rejected: [AtomicU64; Reject::ALL.len()],
     connections: Mutex<Connections>,
+    client_places: Option<Arc<Places>>,
 }
 
 // Counters have no invariant that a panic could break.
@@ -240,15 +243,19 @@ impl NetMetrics {
         &self.sent[channel.index()]
     }
 
-    /// Counts a connection of the client `name` from now on. False if there are too many already.
-    pub(crate) fn admit_client(&self, connection: &Connection, name: &str, limit: usize) -> bool {
-        let mut connections = self.connections.lock();
-        let clients = || connections.live.iter().filter_map(|(_, client)| client.as_deref());
-        let admitted = has_place(clients().count(), clients().filter(|client| *client == name).count(), limit);
-        if admitted {
-            connections.live.push((connection.clone(), Some(name.to_owned())));
-        }
-        admitted
+    /// The number of places for clients, if each has a request in progress, so that a new client would be refused.
+    #[doc(hidden)]
+    pub fn refuses_clients(&self) -> Option<usize> {
+        self.client_places.as_ref().filter(|places| places.refuses_all()).map(|places| places.limit())
+    }
+
+    pub(crate) fn with_client_places(places: Arc<Places>) -> Self {
+        NetMetrics { client_places: Some(places), ..NetMetrics::default() }
+    }
+
+    /// Counts a connection of the client `name` from now on.
+    pub(crate) fn add_client(&self, connection: &Connection, name: &str) {
+        self.connections.lock().live.push((connection.clone(), Some(name.to_owned())));
     }
 
     /// Counts a connection with a peer from now on.
@@ -275,24 +282,6 @@ impl NetMetrics {
     }
 }
 
-/// Whether a client that has `own` of `all` connections gets another: at most seven times as many as are free. So a
-/// client that leaks connections does not lock out the others.
-fn has_place(all: usize, own: usize, limit: usize) -> bool {
-    own < limit.saturating_sub(all).saturating_mul(7)
-}
-
 pub(crate) fn bump(counter: &AtomicU64, by: u64) {
     counter.fetch_add(by, Ordering::Relaxed);
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn no_client_takes_all_places() {
-        let most = |limit: usize, others: usize| (0..=limit).find(|own| !has_place(others + own, *own, limit));
-        assert_eq!([most(1, 0), most(7, 0), most(8, 0), most(1024, 0)], [Some(1), Some(7), Some(7), Some(896)]);
-        assert_eq!([most(1, 1), most(8, 7), most(1024, 896)], [Some(0), Some(1), Some(112)]);
-    }
 }

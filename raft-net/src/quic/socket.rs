@@ -57,14 +57,6 @@ pub(crate) fn reaches(own: IpAddr, to: IpAddr) -> bool {
     own == Ipv6Addr::UNSPECIFIED || own.is_ipv4() == to.is_ipv4() && (to.is_loopback() || !own.is_loopback())
 }
 
-/// The network of an address: of IPv6, the first 64 bits, since a host can use any address that begins with them. IPv4 addresses are kept whole.
-pub(crate) fn network(source: IpAddr) -> IpAddr {
-    match source.to_canonical() {
-        IpAddr::V6(address) => IpAddr::V6(Ipv6Addr::from_bits(address.to_bits() >> 64 << 64)),
-        older @ IpAddr::V4(_) => older,
-    }
-}
-
 /// Runs QUIC on `socket`, which dials from `source` if that is given. Must be called within a tokio runtime.
 pub(crate) fn endpoint(
     config: EndpointConfig,

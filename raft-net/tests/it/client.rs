@@ -92,7 +92,7 @@ async fn one_client_too_many_is_turned_away() {
     let endpoint = ClientEndpoint::new(&pki.identity(&pki.client("alice")), Limits::default()).unwrap();
     let address = node.address.to_string();
     let _first = endpoint.connect(NodeId(1), &address).await.unwrap();
-    soon("client", node.clients.recv()).await.unwrap();
+    let _served = soon("client", node.clients.recv()).await.unwrap();
     let second = endpoint.connect(NodeId(1), &address).await.unwrap();
     match soon("closed", second.closed()).await {
         quinn::ConnectionError::ApplicationClosed(close) => {
@@ -101,6 +101,22 @@ async fn one_client_too_many_is_turned_away() {
         other => panic!("{other}"),
     }
     assert_eq!(node.stats().rejected(Reject::Busy), 1);
+}
+
+#[tokio::test]
+async fn an_idle_client_gives_its_place_to_a_new_one() {
+    let pki = Pki::new();
+    let mut config = pki.config(1);
+    config.limits.max_clients = 1;
+    let mut node = Node::start(config);
+    let endpoint = ClientEndpoint::new(&pki.identity(&pki.client("alice")), Limits::default()).unwrap();
+    let address = node.address.to_string();
+    let first = endpoint.connect(NodeId(1), &address).await.unwrap();
+    let mut idle = soon("client", node.clients.recv()).await.unwrap();
+    idle.report_activity();
+    let _second = endpoint.connect(NodeId(1), &address).await.unwrap();
+    soon("new client", node.clients.recv()).await.unwrap();
+    assert!(soon("closed", first.closed()).await.to_string().contains("the port is full"));
 }
 
 #[tokio::test]

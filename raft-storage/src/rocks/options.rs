@@ -104,9 +104,9 @@ impl Options {
             // No piece is smaller than the buffer.
             db.set_writable_file_max_buffer_size(self.bytes_per_sync.clamp(64 << 10, 1 << 20));
         }
-        // There is a file for each write buffer. The rest of the process needs descriptors, too.
+        // There is a file for each write buffer. A node keeps an eighth of its descriptors for the log.
         let descriptors = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);
-        db.set_max_open_files((descriptors / 4).min(1 << 16) as c_int);
+        db.set_max_open_files((descriptors / 8).min(1 << 16) as c_int);
         // Nearly all writes come from one thread: support for several at once would only cost time.
         db.set_allow_concurrent_memtable_write(false);
         db.set_enable_write_thread_adaptive_yield(false);

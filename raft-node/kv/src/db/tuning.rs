@@ -1,5 +1,6 @@
 //! RocksDB's options for the store, and the reason for each.
 
+use raft_net::ports::OpenFiles;
 use rocksdb::{BlockBasedIndexType, BlockBasedOptions, Cache, DBCompressionType, LogLevel, Options};
 
 use super::backpressure::MOST_BUFFERS;
@@ -10,14 +11,7 @@ use crate::buffer::LARGE_VALUE_BYTES;
 /// Most files that RocksDB may keep open; -1: no limit. Without one it could not even open a store of more files than
 /// the process may have.
 fn max_open_files() -> i32 {
-    /// A process that may open so many files needs no limit for RocksDB: they hold hundreds of gigabytes even if
-    /// most are tiny blob files.
-    const PLENTY: u64 = 1 << 19;
-    match rustix::process::getrlimit(rustix::process::Resource::Nofile).current {
-        // The rest is for connections and the log.
-        Some(limit) if limit < PLENTY => i32::try_from(limit / 2).unwrap_or(i32::MAX),
-        _ => -1,
-    }
+    OpenFiles::of_process().store.map_or(-1, |files| i32::try_from(files).unwrap_or(i32::MAX))
 }
 
 /// Number of flushed buffers (files of level 0) that RocksDB compacts together, unless fewer have [`level_bytes`].

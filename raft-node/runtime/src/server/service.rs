@@ -5,7 +5,6 @@ use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 use std::pin::Pin;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -16,7 +15,7 @@ use raft_node_api::protocol::{
     CLOSE_TOO_MANY, FOUNDING_ID, FRAME_HEADER, Frame, FrameError, FrameReader, LAST_TERM, Member, NodeStatus, Request,
     Response,
 };
-use tokio::sync::mpsc;
+use tokio::sync::{Semaphore, mpsc};
 
 use super::checker::{Checker, Unchecked};
 use super::quota::Clients;
@@ -33,13 +32,16 @@ use crate::node::Node;
 /// hears nothing for half a second gives up the connection, with all other requests on it.
 const TURN_TIMEOUT: Duration = Duration::from_millis(200);
 
+/// How long a new connection waits for a place. A connection that it has displaced may not have left yet.
+const PLACE_TIMEOUT: Duration = Duration::from_millis(100);
+
 const CLOSE_DONE: VarInt = VarInt::from_u32(0);
 const CLOSE_PROTOCOL: VarInt = VarInt::from_u32(1);
 
 /// Limits of the client service.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ServiceLimits {
-    /// Connections at a time; more are closed at once.
+    /// Connections of clients at a time; more are closed. Those of other nodes do not count.
     pub connections: usize,
     /// Requests in progress of one client, on all its connections. Certificates with the same name belong to the same
     /// client. More requests are refused as [`Response::Busy`], with the time after which there will probably be room.
@@ -89,7 +91,7 @@ pub struct Service {
     checker: Option<Checker>,
     metrics: Metrics,
     not_ready: Box<dyn Fn() -> Option<String> + Send + Sync>,
-    connections: AtomicUsize,
+    connections: Semaphore,
     clients: Clients,
 }
 
@@ -116,7 +118,7 @@ impl Service {
             checker: None,
             metrics: Arc::new(BTreeMap::new),
             not_ready: Box::new(|| None),
-            connections: AtomicUsize::new(0),
+            connections: Semaphore::new(limits.connections.min(Semaphore::MAX_PERMITS)),
             clients: Clients::default(),
         }
     }
@@ -175,25 +177,25 @@ impl Service {
     pub async fn run(self, mut clients: mpsc::Receiver<ClientConnection>) {
         let service = Arc::new(self);
         while let Some(client) = clients.recv().await {
-            // The transport limits the streams of each peer, and clients must not crowd those out.
-            if client.stream.is_some() {
-                let service = service.clone();
-                tokio::spawn(async move { service.serve(client).await });
-                continue;
-            }
-            if service.connections.load(Ordering::Relaxed) >= service.limits.connections {
-                tracing::warn!(client = client.name, limit = service.limits.connections, "too many client connections");
-                client.connection.close(CLOSE_TOO_MANY.into(), b"too many connections");
-                continue;
-            }
-            service.connections.fetch_add(1, Ordering::Relaxed);
-            let place = Place(service.clone());
-            tokio::spawn(async move { place.0.serve(client).await });
+            let service = service.clone();
+            tokio::spawn(async move { service.serve_within_limit(client).await });
         }
     }
 
-    async fn serve(&self, client: ClientConnection) {
-        let ClientConnection { connection, name, stream } = client;
+    async fn serve_within_limit(&self, client: ClientConnection) {
+        if ClientConnection::node_named(&client.name).is_some() {
+            return self.serve(client).await;
+        }
+        let Ok(_permit) = tokio::time::timeout(PLACE_TIMEOUT, self.connections.acquire()).await else {
+            tracing::warn!(client = client.name, limit = self.limits.connections, "too many client connections");
+            return client.connection.close(CLOSE_TOO_MANY.into(), b"too many connections");
+        };
+        self.serve(client).await;
+    }
+
+    async fn serve(&self, mut client: ClientConnection) {
+        let activity = client.report_activity();
+        let ClientConnection { connection, name, stream, .. } = client;
         // A peer's connection also carries Raft's messages, so there only the stream ends.
         let is_own_connection = stream.is_none();
         let close = |code, reason: &[u8]| {
@@ -204,7 +206,7 @@ impl Service {
         let stream = if is_own_connection { only_stream(&connection).await } else { stream };
         let Some((send, recv)) = stream else { return };
         let allowance = self.clients.allowance(&name, self.limits.in_flight);
-        let sink = Arc::new(ConnectionSink::new(allowance, self.limits.reply_bytes, self.addresses()));
+        let sink = Arc::new(ConnectionSink::new(allowance, self.limits.reply_bytes, self.addresses(), activity));
         let _closing = Closing(sink.clone());
         let mut writer = tokio::spawn(write_replies(sink.clone(), send));
         match self.read_requests(&connection, recv, &name, &sink).await {
@@ -271,10 +273,11 @@ impl Service {
                         sink.flush();
                     }
                 }
-                match recv.read_chunks(&mut chunks).await.map_err(|e| ReadFailure::Lost(e.to_string()))? {
-                    Some(count) => chunks[..count].iter_mut().for_each(|c| reader.push(&std::mem::take(c))),
-                    None => return Ok(()),
-                }
+                sink.activity().set_unfinished(reader.has_part());
+                let read = recv.read_chunks(&mut chunks).await.map_err(|e| ReadFailure::Lost(e.to_string()))?;
+                let Some(count) = read else { return Ok(()) };
+                sink.activity().count_bytes(chunks[..count].iter().map(Bytes::len).sum());
+                chunks[..count].iter_mut().for_each(|c| reader.push(&std::mem::take(c)));
                 batch.fill(&mut reader)?;
             }
             // The turn ends with the large request: what follows may wait until the client has taken replies.
@@ -459,15 +462,6 @@ async fn only_stream(connection: &Connection) -> Option<(SendStream, RecvStream)
     Some(first)
 }
 
-/// Counts as one connection until it is dropped, also by a panic in the user's [`Admission`] or [`Metrics`].
-struct Place(Arc<Service>);
-
-impl Drop for Place {
-    fn drop(&mut self) {
-        self.0.connections.fetch_sub(1, Ordering::Relaxed);
-    }
-}
-
 /// The requests of one batch for one group.
 struct Orders {
     raft: Arc<Raft>,
@@ -585,12 +579,15 @@ impl Batch {
 
 async fn write_replies(sink: Arc<ConnectionSink>, mut send: SendStream) {
     while let Some(bytes) = sink.take().await {
-        if send.write_chunk(bytes).await.is_err() {
+        let unread = sink.activity().awaiting();
+        let mut rest = [bytes];
+        while !rest[0].is_empty() {
             // The reader notices that the connection is gone.
-            sink.close();
-            return;
+            let Ok(written) = send.write_chunks(&mut rest).await else { return sink.close() };
+            unread.activity().count_bytes(written.bytes);
         }
     }
+    let _unread = sink.activity().awaiting();
     if send.finish().is_ok() {
         // Until the client has it all, or is gone; either way there is nothing left to do.
         let _ = send.stopped().await;

@@ -8,6 +8,7 @@ use std::time::Duration;
 use bytes::{Bytes, BytesMut};
 use parking_lot::{Mutex, MutexGuard};
 use raft_core::NodeId;
+use raft_net::ports::{Activity, Mark};
 use raft_node_api::protocol::{FRAME_HEADER, Response, encode_done};
 use tokio::sync::{Notify, OwnedSemaphorePermit};
 
@@ -53,6 +54,7 @@ pub(super) struct ConnectionSink {
     /// Bytes of replies that may wait to be taken.
     reply_bytes: usize,
     addresses: Addresses,
+    activity: Arc<Activity>,
 }
 
 /// Closes the sink when this is dropped.
@@ -75,6 +77,8 @@ struct State {
     /// [`untaken`](Self::untaken) when the allowance was last told: it is told again before [`SHARE`] more have come.
     noted: usize,
     in_flight: usize,
+    /// There while requests are in flight.
+    serving: Option<Mark>,
     reader_waits: bool,
     /// The client has finished: once all replies are taken, the writer is done.
     finishing: bool,
@@ -83,9 +87,18 @@ struct State {
 }
 
 impl ConnectionSink {
-    pub(super) fn new(allowance: Arc<Allowance>, reply_bytes: usize, addresses: Addresses) -> Self {
+    pub(super) fn new(
+        allowance: Arc<Allowance>,
+        reply_bytes: usize,
+        addresses: Addresses,
+        activity: Arc<Activity>,
+    ) -> Self {
         let (state, replies, room) = (Mutex::default(), Notify::new(), Notify::new());
-        ConnectionSink { state, replies, room, allowance, reply_bytes, addresses }
+        ConnectionSink { state, replies, room, allowance, reply_bytes, addresses, activity }
+    }
+
+    pub(super) fn activity(&self) -> &Arc<Activity> {
+        &self.activity
     }
 
     /// Waits until the client has taken enough of its replies to ask for more. `false` when nobody will take replies any more.
@@ -131,7 +144,11 @@ impl ConnectionSink {
     /// will get a reply.
     pub(super) fn expect(&self, wanted: usize) -> usize {
         let taken = self.allowance.begin(wanted);
-        self.lock().in_flight += taken;
+        let mut state = self.lock();
+        state.in_flight += taken;
+        if state.in_flight > 0 && state.serving.is_none() {
+            state.serving = Some(self.activity.serving());
+        }
         taken
     }
 
@@ -222,6 +239,9 @@ impl ConnectionSink {
     fn settle(&self, mut state: MutexGuard<'_, State>, requests: usize) {
         self.allowance.end(requests);
         state.in_flight = state.in_flight.saturating_sub(requests);
+        if state.in_flight == 0 {
+            state.serving = None;
+        }
         if std::mem::take(&mut state.reader_waits) {
             self.room.notify_one();
         }
@@ -347,7 +367,12 @@ mod tests {
 
     fn sink(requests: usize, reply_bytes: usize) -> Arc<ConnectionSink> {
         let addresses: Addresses = Arc::new(|id| (id.0 == 2).then(|| "two:1".into()));
-        Arc::new(ConnectionSink::new(Clients::default().allowance("test", requests), reply_bytes, addresses))
+        Arc::new(ConnectionSink::new(
+            Clients::default().allowance("test", requests),
+            reply_bytes,
+            addresses,
+            Activity::new(),
+        ))
     }
 
     fn responses(bytes: &[u8]) -> Vec<(u64, Response)> {
@@ -465,7 +490,7 @@ mod tests {
     async fn connections_of_one_client_share_what_may_wait() {
         let (clients, limit) = (Clients::default(), 4 * SHARE);
         let connect = || {
-            let sink = ConnectionSink::new(clients.allowance("test", 1000), limit, Arc::new(|_| None));
+            let sink = ConnectionSink::new(clients.allowance("test", 1000), limit, Arc::new(|_| None), Activity::new());
             sink.expect(100);
             sink
         };
@@ -492,7 +517,7 @@ mod tests {
     #[test]
     fn requests_that_nobody_can_answer_end_with_their_connection() {
         let allowance = Clients::default().allowance("test", 2);
-        let connect = || ConnectionSink::new(allowance.clone(), 1000, Arc::new(|_| None));
+        let connect = || ConnectionSink::new(allowance.clone(), 1000, Arc::new(|_| None), Activity::new());
         assert_eq!(connect().expect(2), 2);
         assert_eq!(connect().expect(2), 2);
     }

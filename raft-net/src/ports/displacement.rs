@@ -1,0 +1,132 @@
+//! Which connection gives its place to a new one. No I/O.
+
+use std::time::{Duration, Instant};
+
+use super::activity::Activity;
+
+/// A connection counts as stalled once the node has waited so long for its client.
+const GRACE: Duration = Duration::from_secs(1);
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum State {
+    /// The node has been waiting for the client for longer than the [`GRACE`].
+    Stalled,
+    /// The node has only just begun to wait for the client, as in any handshake.
+    Awaited,
+    Idle,
+}
+
+/// A connection that may be displaced.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Candidate {
+    /// A later connection has a higher number.
+    pub(super) number: u64,
+    pub(super) state: State,
+    /// The time since its last progress.
+    pub(super) silence: Duration,
+}
+
+impl Candidate {
+    /// `None` for a connection that has a request in progress or a stream.
+    pub(super) fn of(number: u64, activity: &Activity, now: Instant) -> Option<Self> {
+        let silence = activity.silence(now);
+        let state = if activity.is_blocked() && silence >= GRACE {
+            State::Stalled
+        } else if activity.is_served() {
+            return None;
+        } else if activity.awaits_client() {
+            State::Awaited
+        } else {
+            State::Idle
+        };
+        Some(Candidate { number, state, silence })
+    }
+}
+
+/// The candidates that have one origin, oldest first.
+#[derive(Debug)]
+pub(super) struct Crowd {
+    pub(super) candidates: Vec<Candidate>,
+    /// So many of them do not count when crowds are compared.
+    pub(super) spared: usize,
+}
+
+impl Crowd {
+    fn in_state(&self, state: State) -> impl Iterator<Item = &Candidate> {
+        self.candidates.iter().filter(move |candidate| candidate.state == state)
+    }
+}
+
+/// The position of a crowd, and the number of its connection that is displaced. They compete for so many `places`.
+///
+/// Stalled connections go first, and then idle ones. Newcomers need a moment for their handshake, so a quarter of the
+/// places may be awaited before idle connections are spared. Each time, the largest crowd gives way.
+pub(super) fn choose(crowds: &[Crowd], places: usize) -> Option<(usize, u64)> {
+    let count = |state| crowds.iter().map(|crowd| crowd.in_state(state).count()).sum::<usize>();
+    let state = if count(State::Stalled) > 0 {
+        State::Stalled
+    } else if count(State::Idle) > 0 && count(State::Awaited) <= places / 4 {
+        State::Idle
+    } else {
+        State::Awaited
+    };
+    let offers = crowds.iter().enumerate().filter_map(|(position, crowd)| {
+        let size = crowd.in_state(state).count();
+        // The older half of the idle connections stays: those clients were there before a leak began.
+        let staying = if state == State::Idle { size / 2 } else { 0 };
+        let candidate = crowd.in_state(state).skip(staying).max_by_key(|candidate| candidate.silence)?;
+        Some((size.saturating_sub(crowd.spared), candidate, position))
+    });
+    let (_, candidate, position) = offers.max_by_key(|(weight, candidate, _)| (*weight, candidate.silence))?;
+    Some((position, candidate.number))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::State::{Awaited, Idle, Stalled};
+    use super::*;
+
+    /// Each connection has been silent for longer than the next.
+    fn crowd(states: &[State]) -> Crowd {
+        let candidate = |(number, &state)| Candidate { number, state, silence: Duration::from_secs(99 - number) };
+        Crowd { candidates: (0..).zip(states).map(candidate).collect(), spared: 0 }
+    }
+
+    #[test]
+    fn stalled_connections_go_before_idle_ones_and_newcomers_get_a_moment() {
+        for (states, expected) in [
+            (&[Idle, Awaited, Stalled, Stalled][..], Some(2)),
+            (&[Idle, Idle, Idle, Awaited], Some(1)),
+            (&[Idle, Idle, Idle, Idle], Some(2)),
+            (&[Idle, Idle, Awaited, Awaited], Some(2)),
+            (&[Awaited], Some(0)),
+            (&[], None),
+        ] {
+            assert_eq!(choose(&[crowd(states)], 4).map(|(_, number)| number), expected, "{states:?}");
+        }
+    }
+
+    #[test]
+    fn the_largest_crowd_gives_way_and_a_peer_is_spared() {
+        let peer = |size| Crowd { spared: 8, ..crowd(&vec![Awaited; size]) };
+        assert_eq!(choose(&[crowd(&[Awaited; 2]), crowd(&[Awaited])], 3), Some((0, 0)));
+        assert_eq!(choose(&[crowd(&[Awaited]), peer(2)], 3), Some((0, 0)));
+        assert_eq!(choose(&[crowd(&[Awaited]), peer(10)], 11), Some((1, 0)));
+    }
+
+    #[test]
+    fn a_stream_protects_its_connection_unless_its_client_has_stopped_reading() {
+        let activity = Activity::new();
+        let state = |after| Candidate::of(0, &activity, Instant::now() + after).map(|candidate| candidate.state);
+        assert_eq!(state(GRACE), Some(Stalled));
+        activity.set_unfinished(false);
+        assert_eq!(state(GRACE), Some(Idle));
+        let _stream = activity.serving();
+        let _unread = activity.awaiting();
+        assert_eq!(state(GRACE), None);
+        let _held_back = activity.held_back();
+        assert_eq!(state(GRACE), Some(Stalled));
+        let _quiet_stream = activity.serving();
+        assert_eq!(state(GRACE), None);
+    }
+}
