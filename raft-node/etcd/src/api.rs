@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::stream::BoxStream;
+use raft_net::ports::Activity;
 use raft_node_api::Consistency;
 use raft_node_cluster::monitoring::{Findings, Health};
 use raft_node_cluster::repair::Repair;
@@ -84,8 +85,6 @@ pub(super) struct Api {
     pub(super) passwords: Arc<Passwords>,
     pub(super) hub: Arc<Hub>,
     pub(super) metrics: Arc<Metrics>,
-    /// Counts the requests and streams in progress.
-    pub(super) calls: Arc<Budget>,
     /// Permits for the calls of the gateway, if they are limited. etcd passes them all over one connection of its own,
     /// so the limit on the streams of a connection holds for them together.
     pub(super) gateway_calls: Option<Arc<Semaphore>>,
@@ -123,6 +122,9 @@ pub(super) struct Client {
     /// Whether its listener serves gRPC.
     pub(super) has_grpc: bool,
     pub(super) buffered: Arc<Budget>,
+    pub(super) activity: Arc<Activity>,
+    /// Counts the calls of its connection that wait for the client: to send a request, or to take a response.
+    pub(super) awaited: Arc<Budget>,
 }
 
 impl Client {

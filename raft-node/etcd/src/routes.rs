@@ -6,8 +6,9 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
+use http_body_util::{Either, Empty};
 use hyper::body::Incoming;
-use hyper::header::{CONTENT_TYPE, HeaderValue, ORIGIN};
+use hyper::header::{CONTENT_LENGTH, CONTENT_TYPE, HeaderValue, ORIGIN};
 use hyper::{HeaderMap, Method, Request, StatusCode, Uri};
 use raft_node_cluster::monitoring;
 use raft_node_cluster::monitoring::probes::Probe;
@@ -24,7 +25,7 @@ use super::base::errors::Status;
 use super::base::{VERSION, token};
 use super::metrics::grpc::UNARY;
 use super::rpc::body::RequestBody;
-use super::rpc::call::Call;
+use super::rpc::call::{Call, Stage};
 use super::rpc::format::{Format, Message, Response, document};
 use super::rpc::reply::{Reply, Unsent};
 use super::rpc::request::Compression;
@@ -182,7 +183,7 @@ const UNSUPPORTED: [(&str, &str, &str); 2] = [
 ];
 
 async fn read<Q: Message, R: Reply, F>(
-    call: Call,
+    mut call: Call,
     body: RequestBody,
     handler: fn(Arc<Client>, Q) -> F,
 ) -> Result<Response, Status>
@@ -196,7 +197,7 @@ where
 
 /// If there is no room for the response, the client must not think that nothing was done.
 async fn write<Q: Message, R: Reply, F>(
-    call: Call,
+    mut call: Call,
     body: RequestBody,
     handler: fn(Arc<Client>, Q) -> F,
 ) -> Result<Response, Status>
@@ -211,7 +212,7 @@ where
 
 /// For a request with a password. Why that cannot be decoded is not told, since the reason may quote it.
 async fn secret<Q: Message, R: Reply, F>(
-    call: Call,
+    mut call: Call,
     body: RequestBody,
     handler: fn(Arc<Client>, Q) -> F,
 ) -> Result<Response, Status>
@@ -232,20 +233,22 @@ where
 }
 
 async fn stream<Q: Message, R: Message>(
-    call: Call,
+    mut call: Call,
     body: RequestBody,
     handler: fn(Arc<Client>, Q) -> Messages<R>,
 ) -> Result<Response, Status> {
     let messages = handler(call.client.clone(), call.request(body).await?.0);
-    Ok(call.responses(messages))
+    Ok(Arc::new(call).responses(messages))
 }
 
 async fn both_streams<Q: Message, R: Message>(
-    call: Call,
+    mut call: Call,
     body: RequestBody,
     handler: fn(Arc<Client>, Messages<Q>) -> Messages<R>,
 ) -> Result<Response, Status> {
-    let messages = handler(call.client.clone(), call.requests(body));
+    call.wait_for_turn().await?;
+    let call = Arc::new(call);
+    let messages = handler(call.client.clone(), call.clone().requests(body));
     Ok(call.responses(messages))
 }
 
@@ -253,6 +256,7 @@ pub(super) async fn respond(client: Arc<Client>, request: Request<RequestBody>) 
     let (head, body) = request.into_parts();
     let is_grpc = head.headers.get(CONTENT_TYPE).is_some_and(|kind| kind.as_bytes().starts_with(b"application/grpc"));
     let format = if is_grpc { Format::Grpc } else { Format::Json };
+    let Some(stage) = Stage::new(&client) else { return refuse_unread(body, format).await };
     let path = head.uri.path();
     let in_gateway = gateway_path(path).filter(|_| !is_grpc && client.api.options.serves_gateway);
     let is_meant = |route: &Route| {
@@ -260,6 +264,7 @@ pub(super) async fn respond(client: Arc<Client>, request: Request<RequestBody>) 
     };
     let Some(position) = ROUTES.iter().position(is_meant) else {
         Box::pin(discard(body, format)).await;
+        let _serving = client.activity.serving();
         return Box::pin(respond_otherwise(&client, format, &head.uri, in_gateway)).await;
     };
     let (route, api, began) = (&ROUTES[position], client.api.clone(), Instant::now());
@@ -282,7 +287,6 @@ pub(super) async fn respond(client: Arc<Client>, request: Request<RequestBody>) 
         if needs_leader && client.kv_service().raft().leader().borrow().is_none() {
             return Err(Error::NoLeader.into());
         }
-        let place = api.calls.charge(1).ok_or(Error::Busy)?;
         let compression = Compression::of(&head.headers);
         Ok(Call {
             client,
@@ -290,7 +294,9 @@ pub(super) async fn respond(client: Arc<Client>, request: Request<RequestBody>) 
             compression,
             needs_leader,
             need: None,
-            _place: place,
+            stage: stage.into(),
+            // Logins wait within limits of their own, under which one address cannot hold up another.
+            takes_turns: route.grpc != AUTHENTICATE,
             turn: None,
             started: is_stream.then(|| started.clone()),
         })
@@ -314,14 +320,18 @@ pub(super) async fn respond(client: Arc<Client>, request: Request<RequestBody>) 
     outcome.unwrap_or_else(|status| format.failure(&status))
 }
 
-/// Lets a call wait for its turn, and gives it its caller, unless that may not make it.
+/// Refuses a call whose client keeps too many others waiting. The response has no body, which might stay unread too.
+async fn refuse_unread(body: RequestBody, format: Format) -> Response {
+    discard(body, Format::Grpc).await;
+    let mut response = format.failure(&Error::Busy.into()).map(|_| Either::Right(Empty::new()));
+    response.headers_mut().remove(CONTENT_LENGTH);
+    response
+}
+
+/// Gives a call its caller, unless that may not make it.
 async fn authorized(mut call: Call, route: &Route, headers: &HeaderMap) -> Result<Call, Status> {
     let callers = route.callers;
-    // The waits are boxed, since most clusters have no limit on streams and no users.
-    // Logins wait within limits of their own, under which one address cannot hold up another.
-    if call.client.api.gateway_calls.is_some() && route.grpc != AUTHENTICATE {
-        Box::pin(call.wait_for_turn()).await?;
-    }
+    // The waits are boxed, since most clusters have no users.
     if callers != Callers::Anybody && token::find(headers).is_some() {
         call.client = Box::pin(auth::identify(call.client, headers)).await?;
     }

@@ -71,8 +71,9 @@ impl Application for KvApplication {
     }
 
     fn local_problem(&self, time: SystemTime) -> Option<String> {
-        let error = self.port_certificate.as_ref()?.borrow().check_at(time).err()?;
-        Some(format!("no client can connect to its etcd port: {error}"))
+        let expired = self.port_certificate.as_ref().and_then(|certificate| certificate.borrow().check_at(time).err());
+        let why = expired.map(|error| error.to_string()).or_else(|| self.port_metrics.as_ref()?.obstacle())?;
+        Some(format!("no client can connect to its etcd port: {why}"))
     }
 
     fn alarm(&self) -> Option<String> {

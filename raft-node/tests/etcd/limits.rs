@@ -186,9 +186,9 @@ async fn malformed_requests_change_nothing() {
 }
 
 #[tokio::test]
-async fn connections_and_replies_are_limited() {
+async fn replies_are_limited() {
     let mut nodes = Nodes::new(1);
-    nodes.serve(1, "max_connections = 1\nmax_request_bytes = 100000\nmax_buffered_bytes = 400000\n");
+    nodes.serve(1, "max_request_bytes = 100000\nmax_buffered_bytes = 400000\n");
     let api = nodes.api(1).ready().await;
     for key in ["a", "b", "c", "d"] {
         api.put(key, vec![1; 60_000]).await.unwrap();
@@ -196,8 +196,4 @@ async fn connections_and_replies_are_limited() {
     let page = |limit| RangeRequest { range_end: "z".into(), limit, ..one("a") };
     assert_eq!(api.range(page(0)).await.map(drop).unwrap_err().code(), Code::ResourceExhausted);
     eventually("a page is served", async || api.range(page(2)).await.ok()).await;
-
-    nodes.api(1).range(one("any")).await.unwrap_err();
-    drop(api);
-    nodes.api(1).ready().await;
 }

@@ -5,6 +5,7 @@ mod bump;
 mod calls;
 mod client;
 mod cluster;
+mod crowds;
 mod differential;
 mod drop_in;
 mod gateway;

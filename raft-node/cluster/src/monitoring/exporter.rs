@@ -3,16 +3,17 @@
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
-use std::sync::{Arc, Weak};
+use std::net::SocketAddr;
+use std::sync::{Arc, LazyLock, Weak};
 use std::time::Duration;
 use std::{fmt, io};
 
 use http_body_util::Full;
 use hyper::body::{Bytes, Incoming};
-use hyper::header::{CONTENT_TYPE, HeaderValue};
+use hyper::header::{CONNECTION, CONTENT_TYPE, HeaderValue};
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
-use hyper::{Request, Response, StatusCode};
+use hyper::{Request, Response, StatusCode, Version};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::{DescriptorEncoder, EncodeMetric, MetricEncoder, NoLabelSet, text};
@@ -21,12 +22,12 @@ use prometheus_client::metrics::counter::ConstCounter;
 use prometheus_client::metrics::gauge::ConstGauge;
 use prometheus_client::registry::Registry;
 use raft_core::Status;
+use raft_net::ports::{Activity, CLIENT_TIMEOUT, OpenFiles, Origin, Places};
 use raft_node_api::protocol::NodeStatus;
 use raft_node_runtime::server::{Service, ServiceLimits};
 use raft_node_runtime::{Durations, Raft};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpListener;
-use tokio::sync::Semaphore;
 
 use super::application::Application;
 use super::findings::Findings;
@@ -40,13 +41,18 @@ pub const OPEN_METRICS: &str = "application/openmetrics-text; version=1.0.0; cha
 const HTML: &str = "text/html; charset=utf-8";
 const JSON: &str = "application/json";
 const PLAIN: &str = "text/plain; charset=utf-8";
-/// Most connections at a time.
-const CONNECTIONS: usize = 16;
-/// How long a client may take to send the header of its request.
-const PATIENCE: Duration = Duration::from_secs(5);
+/// How long a client may take to send the header of its next request.
+const HEADER_TIMEOUT: Duration = Duration::from_secs(5);
 /// Pause after a connection could not be accepted (because there are too many open files, say).
 const PAUSE: Duration = Duration::from_millis(100);
+/// Most bytes that a connection buffers in each direction. A header must fit.
+const BUFFER: usize = 64 << 10;
 const STARTING: &str = "it is starting: it opens and verifies its store and its log";
+
+/// The places of all ports for metrics, which share the open files of the process.
+///
+/// No connection there counts as idle: between two requests, the node is waiting for the client.
+static PLACES: LazyLock<Arc<Places>> = LazyLock::new(|| Places::new(OpenFiles::of_process().metrics, CLIENT_TIMEOUT));
 
 /// Counters of the node: the name in its status, the name in Prometheus (which adds `_total`), and what is counted.
 const COUNTERS: [(&str, &str, &str); 18] = [
@@ -181,7 +187,8 @@ async fn status_in_time(raft: &Raft) -> Result<Status, String> {
 
 /// Answers requests until it is dropped. Until the monitor runs, they are told that the node is starting.
 pub async fn serve(listener: TcpListener, findings: Arc<Findings>) {
-    Exporter::new(findings, None).accept(|| listener.accept(), |exporter, (stream, _)| exporter.answer(stream)).await;
+    let next = || async { listener.accept().await.map(|(stream, from)| (from, stream)) };
+    Exporter::new(findings, None).accept(next, Exporter::answer).await;
 }
 
 /// The parts of [`serve`], for a port with TLS or with another form of `/health`.
@@ -196,39 +203,57 @@ impl Exporter {
     }
 
     /// Has `serve` deal with each connection that comes `next`, in a task of its own.
-    pub async fn accept<S, N, F>(self, next: impl Fn() -> N, serve: impl Fn(Self, S) -> F)
+    pub async fn accept<S, N, F>(self, next: impl Fn() -> N, serve: impl Fn(Self, S, Arc<Activity>) -> F)
     where
-        N: Future<Output = io::Result<S>>,
+        N: Future<Output = io::Result<(SocketAddr, S)>>,
         F: Future<Output = ()> + Send + 'static,
     {
-        let places = Arc::new(Semaphore::new(CONNECTIONS));
-        // The semaphore is never closed.
-        while let Ok(place) = places.clone().acquire_owned().await {
-            match next().await.map(|stream| serve(self.clone(), stream)) {
-                Ok(served) => {
-                    tokio::spawn(async move {
-                        served.await;
-                        drop(place);
-                    });
-                }
+        loop {
+            let (from, stream) = match next().await {
+                Ok(accepted) => accepted,
                 Err(error) => {
                     tracing::warn!(%error, "cannot take a connection for metrics");
                     tokio::time::sleep(PAUSE).await;
+                    continue;
                 }
-            }
+            };
+            // A probe waits rather than fails: each request here is answered within seconds.
+            let place = loop {
+                match PLACES.admit(Origin::host(from.ip())).await {
+                    Some(place) => break place,
+                    None => tokio::time::sleep(PAUSE).await,
+                }
+            };
+            let served = serve(self.clone(), stream, place.activity().clone());
+            tokio::spawn(async move {
+                if let Err(why) = place.run(served).await {
+                    tracing::debug!(address = %from, %why, "a connection for metrics is closed");
+                }
+            });
         }
     }
 
     /// The response to one request.
-    pub async fn respond(self, request: Request<Incoming>) -> Result<Response<Full<Bytes>>, Infallible> {
-        respond(request, &self.0).await
+    pub async fn respond(
+        self,
+        request: Request<Incoming>,
+        activity: Arc<Activity>,
+    ) -> Result<Response<Full<Bytes>>, Infallible> {
+        let _serving = activity.serving();
+        let is_http1 = request.version() != Version::HTTP_2;
+        let mut response = respond(request, &self.0).await;
+        // Otherwise clients that ask without a pause could keep all places.
+        if is_http1 && PLACES.taken() > PLACES.limit() / 2 {
+            response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
+        }
+        Ok(response)
     }
 
     /// Answers the requests of HTTP/1 on one connection.
-    pub async fn answer(self, stream: impl AsyncRead + AsyncWrite + Unpin) {
-        let answer = service_fn(|request| respond(request, &self.0));
+    pub async fn answer(self, stream: impl AsyncRead + AsyncWrite + Unpin, activity: Arc<Activity>) {
+        let answer = service_fn(|request| self.clone().respond(request, activity.clone()));
         let mut http = http1::Builder::new();
-        let http = http.timer(TokioTimer::new()).header_read_timeout(PATIENCE);
+        let http = http.timer(TokioTimer::new()).header_read_timeout(HEADER_TIMEOUT).max_buf_size(BUFFER);
         // Errors are the client's: it is gone, too slow, or does not speak HTTP.
         let _ = http.serve_connection(TokioIo::new(stream), answer).await;
     }
@@ -245,7 +270,7 @@ async fn record(node: Weak<Node>) {
     }
 }
 
-async fn respond(request: Request<Incoming>, node: &Node) -> Result<Response<Full<Bytes>>, Infallible> {
+async fn respond(request: Request<Incoming>, node: &Node) -> Response<Full<Bytes>> {
     let answer = |kind, found| match found {
         Ok(text) => (StatusCode::OK, kind, text),
         Err(why) => (StatusCode::SERVICE_UNAVAILABLE, PLAIN, format!("{why}\n")),
@@ -275,7 +300,7 @@ async fn respond(request: Request<Incoming>, node: &Node) -> Result<Response<Ful
     for (name, value) in page::HEADERS.into_iter().filter(|_| kind == HTML) {
         response.headers_mut().insert(name, HeaderValue::from_static(value));
     }
-    Ok(response)
+    response
 }
 
 fn render(status: Status, counters: BTreeMap<String, u64>, waits: Waits, application: &dyn Application) -> String {

@@ -54,6 +54,11 @@ impl Budget {
         Some(self.force(bytes)).filter(|_| self.levels().all(|budget| budget.used() <= budget.limit))
     }
 
+    /// Whether this part uses less than half of what is still free in the whole.
+    pub(crate) fn is_within_share(&self) -> bool {
+        self.whole.as_deref().is_none_or(|whole| self.used() < whole.limit.saturating_sub(whole.used()) / 2)
+    }
+
     /// Whether what can wait should do so.
     pub(crate) fn is_half_used(&self) -> bool {
         self.levels().any(|budget| budget.used() > budget.limit / 2)
@@ -112,6 +117,15 @@ mod tests {
         assert!(second.charge(5).is_none() && second.charge(4).is_some() && second.is_half_used());
         drop(held);
         assert_eq!([whole.used(), first.used(), second.used()], [0; 3]);
+    }
+
+    #[test]
+    fn parts_that_take_their_whole_share_leave_some_for_the_next() {
+        let whole = Budget::new(900);
+        let parts = [(); 3].map(|()| whole.part(900));
+        let fill = |part: &Arc<Budget>| std::iter::from_fn(|| part.is_within_share().then(|| part.force(1))).collect();
+        let charges: [Vec<Charge>; 3] = parts.each_ref().map(fill);
+        assert_eq!(charges.map(|charges| charges.len()), [300, 200, 133]);
     }
 
     #[tokio::test]

@@ -3,6 +3,7 @@
 pub(crate) mod grpc;
 mod server;
 
+use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
 
 use prometheus_client::metrics::counter::Counter;
@@ -11,6 +12,7 @@ use prometheus_client::metrics::gauge::{ConstGauge, Gauge};
 use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
 use prometheus_client::registry::Registry;
 use raft_core::Status;
+use raft_net::ports::Places;
 use raft_net::tcp::ServerIdentity;
 use raft_node_kv::service::KvService;
 use tokio::sync::watch;
@@ -26,24 +28,29 @@ type Labels<const N: usize> = [(&'static str, &'static str); N];
 pub struct Metrics {
     requests: Family<Labels<2>, Counter>,
     seconds: Family<Labels<1>, Histogram, fn() -> Histogram>,
-    pub(crate) connections: Gauge,
+    pub(crate) places: Arc<Places>,
+    /// Counts the requests and streams in progress.
+    pub(crate) calls: Arc<Budget>,
+    pub(crate) evicted_connections: Counter,
     pub(crate) refused_connections: Counter,
     pub(crate) watchers: Gauge,
     pub(crate) events: Counter,
     pub(crate) overflows: Counter,
     pub(crate) is_open: Gauge,
     certificate: Option<watch::Receiver<ServerIdentity>>,
-    pub(crate) buffered: std::sync::Arc<Budget>,
+    pub(crate) buffered: Arc<Budget>,
     pub(crate) grpc: GrpcMetrics,
     pub(crate) server: ServerMetrics,
 }
 
 impl Metrics {
-    pub(crate) fn new(buffered: std::sync::Arc<Budget>, grpc: GrpcMetrics) -> Self {
+    pub(crate) fn new(places: Arc<Places>, calls: Arc<Budget>, buffered: Arc<Budget>, grpc: GrpcMetrics) -> Self {
         Metrics {
             requests: Family::default(),
             seconds: Family::new_with_constructor(|| Histogram::new(exponential_buckets(0.000_25, 2.0, 16))),
-            connections: Gauge::default(),
+            places,
+            calls,
+            evicted_connections: Counter::default(),
             refused_connections: Counter::default(),
             watchers: Gauge::default(),
             events: Counter::default(),
@@ -71,6 +78,15 @@ impl Metrics {
         self.is_open.get() == 1
     }
 
+    /// Why a new client would be refused although the port is open, if that is so.
+    pub fn obstacle(&self) -> Option<String> {
+        if self.places.refuses_all() {
+            return Some(format!("all {} connections have a call in progress", self.places.limit()));
+        }
+        let limit = self.calls.limit();
+        (self.calls.used() >= limit).then(|| format!("{limit} calls are in progress, which is the limit"))
+    }
+
     /// Adds the metrics that have etcd's names. `free_bytes` is of the data directory's disk.
     pub fn register_as_etcd(
         &self,
@@ -89,7 +105,15 @@ impl Metrics {
         etcd.register("requests", "Requests that were answered, and streams that have begun", self.requests.clone());
         etcd.register("request_seconds", "How long that has taken", self.seconds.clone());
         etcd.register("port_open", "Whether the port takes connections: 1 or 0", self.is_open.clone());
-        etcd.register("connections", "Connections of clients", self.connections.clone());
+        let gauge = |value: usize| ConstGauge::new(value.cast_signed() as i64);
+        etcd.register("connections", "Connections of clients", gauge(self.places.taken()));
+        etcd.register(
+            "max_connections",
+            "Most connections that settings and open files allow",
+            gauge(self.places.limit()),
+        );
+        let evicted = self.evicted_connections.clone();
+        etcd.register("evicted_connections", "Connections that were displaced, or have run out of time", evicted);
         let refused = self.refused_connections.clone();
         etcd.register("refused_connections", "Connections beyond the limit, or without a valid certificate", refused);
         etcd.register("watchers", "Watchers, those of waiting locks and elections included", self.watchers.clone());
@@ -100,7 +124,7 @@ impl Metrics {
             "How often a watcher's queue was full, so that it read history instead",
             overflows,
         );
-        let buffered = ConstGauge::new(self.buffered.used().cast_signed() as i64);
+        let buffered = gauge(self.buffered.used());
         etcd.register("buffered_bytes", "Bytes of large requests and replies in progress", buffered);
         if let Some(certificate) = &self.certificate {
             let expires = certificate.borrow().valid_until().duration_since(UNIX_EPOCH).unwrap_or_default();

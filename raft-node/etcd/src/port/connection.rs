@@ -12,6 +12,7 @@ use hyper::service::service_fn;
 use hyper::{Request, Version};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::server::conn::auto;
+use raft_net::ports::Eviction;
 use raft_net::tcp::{NotAClient, client_name};
 use raft_node_kv::auth::Caller;
 use raft_node_kv::config::Access;
@@ -19,9 +20,11 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::time::timeout;
 use tokio_rustls::server::TlsStream;
 
+use super::answer::Answer;
 use super::authority::AnyAuthority;
 use super::executor::Executor;
 use super::gather::gather;
+use super::observed::Observed;
 use super::sockets::{Accepted, Opened, Stream};
 use super::tls::{Tls, TlsRefusal};
 use crate::api::Client;
@@ -37,8 +40,8 @@ const STREAM_WINDOW: u32 = 2 << 20;
 const CONNECTION_WINDOW: u32 = 16 << 20;
 /// Most bytes that are read ahead from the streams of requests of one connection: a keep-alive for each possible lease.
 const READ_AHEAD: usize = 16 << 20;
-/// How long a client may take for its handshake. Servers of gRPC allow as much.
-const HANDSHAKE_WITHIN: Duration = Duration::from_mins(2);
+/// Most bytes that a connection of HTTP/1 buffers in each direction. A header must fit.
+const HTTP1_BUFFER: usize = 64 << 10;
 /// A client that takes none of its large replies for so long is cut off, if others need the memory.
 const STUCK_AFTER: Duration = Duration::from_secs(15);
 /// How long a connection may outlast the port, besides two election timeouts. A request times out sooner.
@@ -47,8 +50,10 @@ const LEAVE_WITHIN: Duration = Duration::from_secs(8);
 /// Why a connection is not served. "It" is the client.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum Refusal {
-    #[error("there are too many: see `etcd.max_connections`")]
+    #[error("each connection of the full port has a call in progress: see `etcd.max_connections`, and `ulimit -n`")]
     TooMany,
+    #[error(transparent)]
+    Evicted(#[from] Eviction),
     #[error(transparent)]
     Tls(#[from] TlsRefusal),
     #[error(transparent)]
@@ -64,13 +69,13 @@ pub(crate) enum Refusal {
 
 /// Finds out who the client is, and serves it.
 pub(crate) async fn admit(mut client: Client, accepted: Accepted, tls: Option<Tls>) -> Result<(), Refusal> {
-    let Some(Opened { stream, has_tls, serves_grpc }) = accepted.open(HANDSHAKE_WITHIN).await else { return Ok(()) };
+    let Some(Opened { stream, has_tls, serves_grpc }) = accepted.open().await else { return Ok(()) };
     client.has_grpc = serves_grpc;
     let Some(tls) = tls.filter(|_| has_tls) else {
         serve(client, stream).await;
         return Ok(());
     };
-    tls.serve(stream, HANDSHAKE_WITHIN, |stream| identify(client, stream)).await?
+    tls.serve(stream, |stream| identify(client, stream)).await?
 }
 
 async fn identify(mut client: Client, stream: TlsStream<Stream>) -> Result<(), Refusal> {
@@ -88,6 +93,7 @@ async fn identify(mut client: Client, stream: TlsStream<Stream>) -> Result<(), R
 }
 
 async fn serve(client: Client, stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static) {
+    let stream = Observed::new(stream, client.activity.clone());
     let (stream, flusher) = gather(client.api.metrics.grpc.count_bytes(stream));
     let executor = Executor::default();
     // An error means that the client is gone.
@@ -111,10 +117,23 @@ async fn serve_http(client: Client, stream: impl AsyncRead + AsyncWrite + Unpin 
     let (api, buffered) = (client.api.clone(), client.buffered.clone());
     let read_ahead = api.metrics.buffered.part(READ_AHEAD);
     let service = service_fn(|request| {
+        let is_http1 = request.version() != Version::HTTP_2;
         let response = routes::respond(client.clone(), with_body(request, &read_ahead, &executor));
-        async move { Ok::<_, Infallible>(response.await) }
+        let client = client.clone();
+        async move {
+            // With HTTP/1, all that has arrived until the response belongs to this call.
+            if is_http1 {
+                client.activity.set_unfinished(false);
+            }
+            let response = response.await;
+            if is_http1 {
+                client.activity.set_unfinished(false);
+            }
+            Ok::<_, Infallible>(response.map(|body| Answer::new(body, client)))
+        }
     });
     let mut http = auto::Builder::new(executor.clone());
+    http.http1().max_buf_size(HTTP1_BUFFER);
     http.http2().max_concurrent_streams(api.options.max_streams.map_or(MAX_STREAMS, |most| most.min(MAX_STREAMS)));
     // Clients cancel many calls at once, when they time out together.
     http.http2().max_pending_accept_reset_streams(MAX_STREAMS as usize);

@@ -12,6 +12,7 @@ use std::time::Duration;
 use hyper::server::conn::http2;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo};
+use raft_net::ports::{Origin, Places};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
@@ -29,19 +30,21 @@ const ACCEPT_WITHIN: Duration = Duration::from_millis(10);
 const CLOSE_WITHIN: Duration = Duration::from_secs(5);
 
 /// Lets connections wait, takes them, and closes the port.
-pub(crate) async fn close(listener: Listener, tls: Option<Tls>) {
+pub(crate) async fn close(listener: Listener, tls: Option<Tls>, places: &Arc<Places>) {
     sleep(PAUSE).await;
     for _ in 0..BACKLOG {
         let Ok(Ok(accepted)) = timeout(ACCEPT_WITHIN, listener.accept()).await else { return };
-        tokio::spawn(timeout(CLOSE_WITHIN, admit(accepted, tls.clone())));
+        let Some(place) = places.admit(Origin::host(accepted.from.ip())).await else { continue };
+        let served = timeout(CLOSE_WITHIN, admit(accepted, tls.clone()));
+        tokio::spawn(async move { place.run(served).await });
     }
 }
 
 async fn admit(accepted: Accepted, tls: Option<Tls>) {
-    let Some(Opened { stream, has_tls, .. }) = accepted.open(CLOSE_WITHIN).await else { return };
+    let Some(Opened { stream, has_tls, .. }) = accepted.open().await else { return };
     let Some(tls) = tls.filter(|_| has_tls) else { return refuse(stream).await };
     // A client that is refused has no watches here.
-    let _ = tls.serve(stream, CLOSE_WITHIN, refuse).await;
+    let _ = tls.serve(stream, refuse).await;
 }
 
 /// Any other request ends the connection. Its stream is refused, so that gRPC sends it to another node.

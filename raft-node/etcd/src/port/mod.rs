@@ -1,12 +1,14 @@
 //! The port: sockets, TLS and HTTP/2, and when it is open.
 
 // Each module imports only those above it.
+mod answer;
 pub(crate) mod authority;
 mod availability;
 mod executor;
 pub(crate) mod gather;
 pub(crate) mod sockets;
 
+mod observed;
 mod tls;
 
 mod connection;

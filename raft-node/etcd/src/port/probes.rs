@@ -7,6 +7,7 @@ use std::time::Duration;
 use hyper::server::conn::http2;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo};
+use raft_net::ports::Activity;
 use raft_net::tcp::ServerIdentity;
 use raft_node_cluster::monitoring::{Exporter, Findings};
 use raft_node_kv::config::drop_in::Listen;
@@ -18,9 +19,7 @@ use super::sockets::{self, Accepted, CannotListen, Opened, Stream};
 use super::tls::Tls;
 use crate::services::health::health_document;
 
-/// Such a port takes few connections at a time.
-const HANDSHAKE_WITHIN: Duration = Duration::from_secs(5);
-/// For the same reason, a connection of HTTP/2 takes new requests only for so long. Then those in progress get time to end.
+/// A connection of HTTP/2 takes new requests only for so long. Then those in progress get time to end.
 const HTTP2_OPEN_FOR: Duration = Duration::from_secs(5);
 const HTTP2_END_WITHIN: Duration = Duration::from_secs(10);
 /// Most requests in progress on such a connection.
@@ -39,26 +38,29 @@ pub fn serve_probes(
         let listener = reserved.listen()?;
         let exporter = Exporter::new(findings.clone(), Some(health_document));
         let tls = tls.cloned().map(Tls);
-        let serve = move |exporter, accepted| admit(exporter, accepted, tls.clone());
-        tokio::spawn(async move { exporter.accept(|| listener.accept(), serve).await });
+        let serve = move |exporter, accepted, activity| admit(exporter, accepted, activity, tls.clone());
+        tokio::spawn(async move {
+            let next = || async { listener.accept().await.map(|accepted| (accepted.from, accepted)) };
+            exporter.accept(next, serve).await;
+        });
     }
     Ok(())
 }
 
-async fn admit(exporter: Exporter, accepted: Accepted, tls: Option<Tls>) {
-    let Some(Opened { stream, has_tls, .. }) = accepted.open(HANDSHAKE_WITHIN).await else { return };
-    let Some(tls) = tls.filter(|_| has_tls) else { return exporter.answer(stream).await };
-    if let Err(refusal) = tls.serve(stream, HANDSHAKE_WITHIN, |stream| answer(exporter, stream)).await {
+async fn admit(exporter: Exporter, accepted: Accepted, activity: Arc<Activity>, tls: Option<Tls>) {
+    let Some(Opened { stream, has_tls, .. }) = accepted.open().await else { return };
+    let Some(tls) = tls.filter(|_| has_tls) else { return exporter.answer(stream, activity).await };
+    if let Err(refusal) = tls.serve(stream, |stream| answer(exporter, stream, activity)).await {
         tracing::debug!(why = raft_net::harmless(&refusal.to_string()), "a connection for metrics is refused");
     }
 }
 
 /// Speaks the version of HTTP on which the handshake has agreed.
-async fn answer(exporter: Exporter, stream: TlsStream<Stream>) {
+async fn answer(exporter: Exporter, stream: TlsStream<Stream>, activity: Arc<Activity>) {
     if stream.get_ref().1.alpn_protocol() != Some(b"h2") {
-        return exporter.answer(stream).await;
+        return exporter.answer(stream, activity).await;
     }
-    let service = service_fn(move |request| exporter.clone().respond(request));
+    let service = service_fn(move |request| exporter.clone().respond(request, activity.clone()));
     let mut http = http2::Builder::new(TokioExecutor::new());
     http.max_concurrent_streams(HTTP2_STREAMS);
     let mut connection = pin!(http.serve_connection(TokioIo::new(stream), service));

@@ -2,12 +2,14 @@
 
 use std::collections::HashMap;
 use std::io;
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use futures_util::future::join_all;
 use parking_lot::Mutex;
+use raft_net::ports::{CLIENT_TIMEOUT, OpenFiles, Origin, Places};
 use raft_net::tcp::ServerIdentity;
 use raft_node_kv::config::EtcdConfig;
 use raft_node_kv::config::drop_in::Address;
@@ -32,7 +34,7 @@ use crate::metrics::Metrics;
 use crate::metrics::grpc::GrpcMetrics;
 use crate::routes;
 
-/// Most requests and streams in progress.
+/// Most requests and streams in progress. About as many may wait for their clients.
 const MAX_CALLS: usize = 1 << 16;
 /// Most backups at a time.
 const MAX_BACKUPS: usize = 4;
@@ -86,10 +88,27 @@ pub struct Server {
     _threads: Threads,
 }
 
+/// As many places as the settings and the limit of open files allow.
+fn places(config: &EtcdConfig) -> Arc<Places> {
+    let files = OpenFiles::of_process();
+    if files.etcd_clients < config.max_connections {
+        tracing::warn!(
+            "the process may open {} files, so the etcd port takes {} connections instead of {}: raise `ulimit -n`, or \
+             systemd's `LimitNOFILE`",
+            files.limit,
+            files.etcd_clients,
+            config.max_connections
+        );
+    }
+    Places::new(config.max_connections.min(files.etcd_clients), CLIENT_TIMEOUT)
+}
+
 impl Port {
     /// `tls` has what the files in `config` hold, as that changes.
     pub fn bind(config: &EtcdConfig, tls: Option<watch::Receiver<ServerIdentity>>) -> Result<Port, StartError> {
-        let metrics = Metrics::new(Budget::new(config.max_buffered_bytes), GrpcMetrics::new(routes::methods()));
+        let buffered = Budget::new(config.max_buffered_bytes);
+        let metrics =
+            Metrics::new(places(config), Budget::new(MAX_CALLS), buffered, GrpcMetrics::new(routes::methods()));
         let metrics = Arc::new(metrics.with_certificate(tls.clone()));
         let sockets = sockets::reserve(&config.options.listeners)?;
         // TLS, HTTP/2 and protobuf must not hold up the node's loop, which needs a processor, too.
@@ -126,7 +145,8 @@ impl Port {
         let Port { config, sockets, tls, metrics, runtime, threads } = self;
         let _inside = runtime.enter();
         let node = Arc::new(node);
-        let (hub, calls) = (Hub::new(node.kv_service.clone(), metrics.clone()), Budget::new(MAX_CALLS));
+        let hub = Hub::new(node.kv_service.clone(), metrics.clone());
+        let calls = metrics.calls.clone();
         let is_public = |address: &Address| address.tcp().is_some_and(|address| !address.ip().is_loopback());
         for listen in config.options.listeners.iter().filter(|it| !it.has_tls && is_public(&it.address)) {
             let what = if node.kv_service.auth().is_enabled() {
@@ -154,7 +174,7 @@ impl Port {
             node,
             hub: hub.clone(),
             metrics,
-            calls: calls.clone(),
+            awaited: Budget::new(MAX_CALLS),
             warnings: Arc::default(),
         };
         runtime.spawn(async move { hub.run().await });
@@ -194,7 +214,8 @@ struct Listener {
     node: Arc<Node>,
     hub: Arc<Hub>,
     metrics: Arc<Metrics>,
-    calls: Arc<Budget>,
+    /// Counts the calls that wait for their clients.
+    awaited: Arc<Budget>,
     passwords: Arc<Passwords>,
     backups: Arc<Semaphore>,
     warnings: Arc<Warnings>,
@@ -241,7 +262,6 @@ impl Listener {
             passwords: self.passwords.clone(),
             hub: self.hub.clone(),
             metrics: self.metrics.clone(),
-            calls: self.calls.clone(),
             gateway_calls: (self.config.options.max_streams)
                 .map(|most| Arc::new(Semaphore::new(MAX_CALLS.min(most as usize)))),
             adding_learner: tokio::sync::Mutex::default(),
@@ -262,8 +282,10 @@ impl Listener {
         drop(open);
         self.metrics.is_open.set(0);
         if api.has_leader_watches.load(Ordering::Relaxed) {
-            let closing: Vec<_> =
-                listeners.into_iter().map(|listener| farewell::close(listener, self.tls.clone())).collect();
+            let closing: Vec<_> = listeners
+                .into_iter()
+                .map(|listener| farewell::close(listener, self.tls.clone(), &self.metrics.places))
+                .collect();
             join_all(closing).await;
         }
         Ok(())
@@ -305,9 +327,12 @@ impl Listener {
                 }
             };
             let from = accepted.from;
+            let Some(place) = self.metrics.places.admit(Origin::host(from.ip())).await else {
+                report(&self.metrics, &self.warnings, from, &Refusal::TooMany);
+                continue;
+            };
             let tls = self.tls.clone();
             let (metrics, warnings) = (self.metrics.clone(), self.warnings.clone());
-            let is_beyond = metrics.connections.inc() as usize >= self.config.max_connections;
             // One client cannot take all.
             let buffered = metrics.buffered.part(self.config.max_buffered_bytes / 2);
             let client = Client {
@@ -318,19 +343,14 @@ impl Listener {
                 from,
                 has_grpc: false,
                 buffered,
+                activity: place.activity().clone(),
+                awaited: self.awaited.part(MAX_CALLS),
             };
             tokio::spawn(async move {
-                let served =
-                    if is_beyond { Err(Refusal::TooMany) } else { connection::admit(client, accepted, tls).await };
-                if let Err(refusal) = served {
-                    metrics.refused_connections.inc();
-                    let why = raft_net::harmless(&refusal.to_string());
-                    // Load balancers probe the port by connecting.
-                    if refusal != Refusal::Tls(TlsRefusal::Gone) && warnings.is_due(&why) {
-                        tracing::warn!(why = format!("{from}: {why}"), "a connection to the etcd API is refused");
-                    }
+                let served = place.run(Box::pin(connection::admit(client, accepted, tls))).await;
+                if let Err(refusal) = served.unwrap_or_else(|eviction| Err(eviction.into())) {
+                    report(&metrics, &warnings, from, &refusal);
                 }
-                metrics.connections.dec();
             });
         }
     }
@@ -340,6 +360,20 @@ impl Listener {
             tracing::warn!(url = self.url, %error, "{failure}");
         }
         sleep(PAUSE).await;
+    }
+}
+
+/// Counts and logs a connection that is not served, or not any more.
+fn report(metrics: &Metrics, warnings: &Warnings, from: SocketAddr, refusal: &Refusal) {
+    let (counter, fate) = match refusal {
+        Refusal::Evicted(_) => (&metrics.evicted_connections, "closed"),
+        _ => (&metrics.refused_connections, "refused"),
+    };
+    counter.inc();
+    let why = raft_net::harmless(&refusal.to_string());
+    // Load balancers probe the port by connecting.
+    if *refusal != Refusal::Tls(TlsRefusal::Gone) && warnings.is_due(&why) {
+        tracing::warn!(why = format!("{from}: {why}"), "a connection to the etcd API is {fate}");
     }
 }
 

@@ -15,7 +15,6 @@ use raft_node_kv::config::drop_in::{Address, Listen};
 use socket2::{Domain, SockAddr, SockRef, Socket, TcpKeepalive, Type};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpSocket, TcpStream, UnixListener, UnixStream};
-use tokio::time::timeout;
 
 /// Connections that wait to be accepted.
 pub(crate) const BACKLOG: u32 = 4096;
@@ -207,9 +206,8 @@ pub(crate) struct Opened {
 }
 
 impl Accepted {
-    /// Where a client may choose whether it speaks TLS, this waits for its first byte. `None`: the client is gone, or has
-    /// sent nothing `within` that time.
-    pub(crate) async fn open(self, within: Duration) -> Option<Opened> {
+    /// Where a client may choose whether it speaks TLS, this waits for its first byte. `None`: the client is gone.
+    pub(crate) async fn open(self) -> Option<Opened> {
         let stream = match self.stream {
             Incoming::Tcp(stream) => stream,
             Incoming::Unix(stream) => {
@@ -226,7 +224,7 @@ impl Accepted {
         let mut has_tls = urls().any(|url| url.has_tls);
         if has_tls && allows_plain(&self.urls, dialled) {
             let mut first = [0];
-            timeout(within, stream.peek(&mut first)).await.ok()?.ok()?;
+            stream.peek(&mut first).await.ok()?;
             has_tls = first == [TLS_HANDSHAKE];
         }
         let serves_grpc = urls().any(|url| url.has_tls == has_tls && url.serves_grpc);

@@ -1,10 +1,7 @@
 //! The one way into a port with TLS. Every listener takes it, so none misses a restriction or a revocation.
 
-use std::time::Duration;
-
 use raft_net::tcp::{ServerIdentity, explain_handshake};
 use tokio::sync::watch;
-use tokio::time::timeout;
 use tokio_rustls::TlsAcceptor;
 use tokio_rustls::server::TlsStream;
 
@@ -15,8 +12,6 @@ use super::sockets::Stream;
 pub(crate) enum TlsRefusal {
     #[error("it has gone away during the TLS handshake")]
     Gone,
-    #[error("no TLS handshake in time")]
-    TooSlow,
     #[error("{0}")]
     Handshake(String),
     #[error(transparent)]
@@ -32,11 +27,10 @@ impl Tls {
     pub(crate) async fn serve<F: Future>(
         mut self,
         stream: Stream,
-        handshake_timeout: Duration,
         serve: impl FnOnce(TlsStream<Stream>) -> F,
     ) -> Result<F::Output, TlsRefusal> {
         let acceptor = TlsAcceptor::from(self.0.borrow().config());
-        let stream = timeout(handshake_timeout, acceptor.accept(stream)).await.map_err(|_| TlsRefusal::TooSlow)?;
+        let stream = acceptor.accept(stream).await;
         let stream =
             stream.map_err(|error| explain_handshake(&error).map_or(TlsRefusal::Gone, TlsRefusal::Handshake))?;
         let chain = stream.get_ref().1.peer_certificates().unwrap_or_default().to_vec();

@@ -1,16 +1,21 @@
 //! One call: how its requests are awaited, and how long its responses go on.
 
+mod stage;
+
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::stream::{self, StreamExt as _};
+use futures_util::stream::{self, Stream, StreamExt as _};
 use hyper::body::Frame;
+use parking_lot::Mutex;
+use raft_net::ports::CLIENT_TIMEOUT;
 use raft_node_kv::auth::Need;
 use raft_node_kv::service::Error;
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::timeout;
 use tonic::Code;
 
+pub(crate) use self::stage::Stage;
 use super::body::RequestBody;
 use super::format::{Format, Message, Response};
 use super::join::joined;
@@ -23,8 +28,6 @@ use crate::base::budget::Charge;
 use crate::base::errors::Status;
 use crate::metrics::grpc::Started;
 
-/// How long a client may pause in the middle of a request.
-const READ_TIMEOUT: Duration = Duration::from_secs(30);
 /// Most bytes of a request in a stream. These are all short, and there may be many streams.
 const MAX_STREAMED: usize = 8 * SMALL_BYTES;
 /// Election timeouts without a leader after which a stream ends that needs one.
@@ -40,9 +43,10 @@ pub(crate) struct Call {
     pub(crate) needs_leader: bool,
     /// What the route needs of the client. A stream ends when the client loses that.
     pub(crate) need: Option<Need>,
-    /// Counts the call as in progress.
-    pub(crate) _place: Charge,
+    /// Only the requests and the responses of a stream share it, and take the lock.
+    pub(crate) stage: Mutex<Stage>,
     /// See [`wait_for_turn`](Self::wait_for_turn).
+    pub(crate) takes_turns: bool,
     pub(crate) turn: Option<OwnedSemaphorePermit>,
     /// For a stream, which counts as ended when it is over, and not with its first response.
     pub(crate) started: Option<Arc<Started>>,
@@ -55,7 +59,14 @@ async fn read_more(body: &mut RequestBody, reader: &mut Reader) -> Result<bool, 
     Ok(true)
 }
 
+/// [`read_more`] for a request that has begun.
+async fn read_rest(body: &mut RequestBody, reader: &mut Reader) -> Result<bool, Status> {
+    timeout(CLIENT_TIMEOUT, read_more(body, reader)).await.map_err(|_| Error::TimedOut)?
+}
+
 struct Requests {
+    /// There until the first request has arrived.
+    call: Option<Arc<Call>>,
     body: RequestBody,
     reader: Reader,
     /// Bytes that were read and decoded since the stream last let other calls run.
@@ -71,12 +82,22 @@ impl Requests {
         }
         loop {
             if let Some(request) = self.reader.take()? {
+                if let Some(call) = self.call.take() {
+                    call.stage.lock().begin(&call.client)?;
+                }
                 self.work += request.length();
                 let decoded = blocking::run(request.is_slow(), move || request.decode()).await??;
                 self.work += decoded.bytes;
                 return Ok(Some(decoded.message));
             }
-            if !read_more(&mut self.body, &mut self.reader).await? {
+            // A client of gRPC may open a stream long before it has a request.
+            let is_first_in_gateway = self.call.as_ref().is_some_and(|call| call.format == Format::Json);
+            let has_more = if self.reader.buffered() > 0 || is_first_in_gateway {
+                Box::pin(read_rest(&mut self.body, &mut self.reader)).await?
+            } else {
+                read_more(&mut self.body, &mut self.reader).await?
+            };
+            if !has_more {
                 return self.reader.finish().map(|()| None);
             }
         }
@@ -87,7 +108,9 @@ impl Call {
     /// Waits while the gateway has as many calls as it may have. A client of gRPC waits by itself.
     pub(crate) async fn wait_for_turn(&mut self) -> Result<(), Error> {
         let api = &self.client.api;
-        let Some(calls) = api.gateway_calls.clone().filter(|_| self.format == Format::Json) else { return Ok(()) };
+        let is_limited = self.format == Format::Json && self.takes_turns;
+        let Some(calls) = api.gateway_calls.clone().filter(|_| is_limited) else { return Ok(()) };
+        let _serving = self.client.activity.serving();
         self.turn = tokio::select! {
             permit = calls.acquire_owned() => permit.ok(),
             () = api.stopping() => return Err(Error::Stopped),
@@ -96,12 +119,15 @@ impl Call {
     }
 
     /// Reads the one request of a call. It counts as buffered from its first byte on, which tonic's reader would not allow.
-    pub(crate) async fn request<T: Message>(&self, mut body: RequestBody) -> Result<(T, Option<Charge>), Status> {
+    pub(crate) async fn request<T: Message>(&mut self, mut body: RequestBody) -> Result<(T, Option<Charge>), Status> {
         let mut reader = Reader::new(self.format, self.compression, self.client.api.max_request_bytes);
         let mut charge = None;
-        while timeout(READ_TIMEOUT, read_more(&mut body, &mut reader)).await.map_err(|_| Error::TimedOut)?? {
+        let awaiting = self.client.activity.awaiting();
+        let mut before = 0;
+        while read_rest(&mut body, &mut reader).await? {
             drop(charge.take());
             let length = reader.buffered();
+            awaiting.activity().count_bytes(length - std::mem::replace(&mut before, length));
             match reader.check_length(length).and_then(|()| Ok(self.client.charge(length)?)) {
                 Ok(new) => charge = new,
                 Err(refusal) => {
@@ -110,6 +136,12 @@ impl Call {
                     return Err(refusal);
                 }
             }
+        }
+        drop(awaiting);
+        self.stage.get_mut().begin(&self.client)?;
+        // The wait is boxed, since most clusters have no limit on streams.
+        if self.client.api.gateway_calls.is_some() {
+            Box::pin(self.wait_for_turn()).await?;
         }
         let request = reader.only()?;
         let decoded = blocking::run(request.is_slow(), move || {
@@ -125,13 +157,14 @@ impl Call {
     /// Reads a refused request to its end. Clients of the gateway lose a response that comes while they still send.
     async fn skip_rest(&self, body: RequestBody) {
         if self.format == Format::Json {
-            let _ = timeout(READ_TIMEOUT, body.skip()).await;
+            let _ = timeout(CLIENT_TIMEOUT, body.skip()).await;
         }
     }
 
     /// Reads a stream of requests.
-    pub(crate) fn requests<T: Message>(&self, body: RequestBody) -> Messages<T> {
-        let requests = Requests { body, reader: Reader::new(self.format, self.compression, MAX_STREAMED), work: 0 };
+    pub(crate) fn requests<T: Message>(self: Arc<Self>, body: RequestBody) -> Messages<T> {
+        let reader = Reader::new(self.format, self.compression, MAX_STREAMED);
+        let requests = Requests { call: Some(self), body, reader, work: 0 };
         stream::try_unfold(requests, |mut requests| async move { Ok(requests.next().await?.map(|it| (it, requests))) })
             .boxed()
     }
@@ -143,7 +176,7 @@ impl Call {
 
     /// Sends messages until they end or fail, the node stops, the client loses its right, or the node has no leader that the
     /// client needs.
-    pub(crate) fn responses<T: Message>(self, messages: Messages<T>) -> Response {
+    pub(crate) fn responses<T: Message>(self: Arc<Self>, messages: Messages<T>) -> Response {
         let (format, client, needs_leader) = (self.format, self.client.clone(), self.needs_leader);
         let need = self.need.clone();
         let ended = Box::pin(async move {
@@ -153,7 +186,7 @@ impl Call {
                 failure = client.loses(need.as_slice()), if need.is_some() => failure.into(),
             }
         });
-        let frames = stream::unfold(Some((self, messages, ended)), move |state| async move {
+        let frames = stream::unfold(Some((self.clone(), messages, ended)), move |state| async move {
             let (call, mut messages, mut ended) = state?;
             let next = tokio::select! {
                 biased;
@@ -167,16 +200,30 @@ impl Call {
             match encoded {
                 Ok(bytes) => Some((Frame::data(bytes), Some((call, messages, ended)))),
                 Err(status) => {
-                    call.started.inspect(|started| started.end_with(status.code()));
+                    call.started.as_ref().inspect(|started| started.end_with(status.code()));
                     Some((format.end(&status)?, None))
                 }
             }
         });
         match format {
-            Format::Grpc => format.respond(joined(frames)),
+            Format::Grpc => format.respond(self.marking_held_back(joined(frames))),
             // Clients of the gateway take each chunk for one message.
-            Format::Json => format.respond(frames),
+            Format::Json => format.respond(self.marking_held_back(frames)),
         }
+    }
+
+    /// Reports the stream as held back from each of its `frames` until the next one is asked for.
+    fn marking_held_back<S: Stream>(self: Arc<Self>, frames: S) -> impl Stream<Item = S::Item> {
+        let mut frames = Box::pin(frames);
+        let mut held_back = None;
+        stream::poll_fn(move |context| {
+            held_back.take();
+            let next = frames.poll_next_unpin(context);
+            if next.is_ready() && self.stage.lock().has_begun() {
+                held_back = Some(self.client.activity.held_back());
+            }
+            next
+        })
     }
 }
 

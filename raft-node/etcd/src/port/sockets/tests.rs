@@ -51,7 +51,7 @@ async fn merging_opens_no_address_without_tls_that_was_meant_to_have_it() {
         client.write_u8(first_byte).await.unwrap();
         let accepted = listener.accept().await.unwrap();
         assert!(accepted.from.is_ipv4());
-        assert_eq!(accepted.open(Duration::from_mins(1)).await.unwrap().has_tls, has_tls, "{list} {first_byte}");
+        assert_eq!(accepted.open().await.unwrap().has_tls, has_tls, "{list} {first_byte}");
     }
     let both = urls("http://0.0.0.0:1,https://[::]:1");
     assert!(allows_plain(&both, Ipv4Addr::LOCALHOST.into()) && !allows_plain(&both, Ipv6Addr::LOCALHOST.into()));

@@ -1,0 +1,128 @@
+//! Clients that leak connections, leave calls unfinished or do not read, and what that leaves for the others.
+
+use std::convert::Infallible;
+use std::net::SocketAddr;
+use std::process::Command;
+
+use bytes::Bytes;
+use futures_util::stream;
+use http_body_util::StreamBody;
+use hyper::body::Frame;
+use hyper_util::rt::{TokioExecutor, TokioIo};
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::net::TcpStream;
+use tokio::time::timeout;
+use tonic::transport::Endpoint;
+use xtask_cluster::free_tcp_address;
+
+use crate::client::{Api, Http, watch_all};
+use crate::cluster::{Nodes, PATIENCE, eventually};
+
+const VERSION: &str = "GET /version HTTP/1.1\r\nhost: a\r\n\r\n";
+
+async fn send(address: SocketAddr, bytes: &str) -> TcpStream {
+    let mut stream = TcpStream::connect(address).await.unwrap();
+    // The node may have displaced it already.
+    let _ = stream.write_all(bytes.as_bytes()).await;
+    stream
+}
+
+/// Asks for the version, and returns whether the node answers.
+async fn is_served(stream: &mut TcpStream) -> bool {
+    let _ = stream.write_all(VERSION.as_bytes()).await;
+    let mut response = Vec::new();
+    while !response.ends_with(b"}") {
+        if !timeout(PATIENCE, stream.read_buf(&mut response)).await.unwrap().is_ok_and(|length| length > 0) {
+            return false;
+        }
+    }
+    true
+}
+
+#[tokio::test]
+async fn leaked_connections_take_neither_the_files_of_the_node_nor_the_place_of_an_earlier_client() {
+    let (mut nodes, metrics) = (Nodes::new(1), free_tcp_address().unwrap());
+    let sections = format!("{}[metrics]\nlisten = \"{metrics}\"\n", nodes.section(1));
+    nodes.cluster.configure(1, &nodes.cluster.addresses, &sections).unwrap();
+    let mut limited = Command::new("sh");
+    limited.args(["-c", "ulimit -n 256 && exec \"$@\"", "sh"]);
+    let mut serve = nodes.cluster.serve(1, Some(&limited)).unwrap();
+    nodes.cluster.spawn(1, &mut serve).unwrap();
+    let mut watches = nodes.api(1).ready().await.watch(watch_all(0)).await;
+    let mut early = send(nodes.address(1), "").await;
+    assert!(is_served(&mut early).await);
+
+    let mut leaked = Vec::new();
+    for _ in 0..100 {
+        let mut idle = send(nodes.address(1), "").await;
+        assert!(is_served(&mut idle).await);
+        leaked.extend([idle, send(nodes.address(1), "").await, send(nodes.address(1), "POST /v3/kv").await]);
+        leaked.push(send(metrics, &"GET /livez HTTP/1.1\r\nhost: a\r\n\r\n".repeat(3)).await);
+    }
+    assert_eq!(Http::send(metrics, "GET /livez", "").await.status, 200);
+    assert!(Http::metric(metrics, "process_open_fds").await.unwrap() < 160);
+    assert!(Http::metric(metrics, "raft_etcd_evicted_connections_total").await.unwrap() > 200);
+    assert!(is_served(&mut early).await);
+    nodes.api(1).put("a", "1").await.unwrap();
+    assert_eq!(watches.next().await.events.len(), 1);
+}
+
+#[tokio::test]
+async fn health_fails_while_every_connection_has_a_stream() {
+    let metrics = free_tcp_address().unwrap();
+    let nodes = Nodes::start_with(1, &format!("max_connections = 1\n[metrics]\nlisten = \"{metrics}\"\n")).await;
+    let api = nodes.api(1);
+    let mut watches = api.watch(watch_all(0)).await;
+    assert!(!is_served(&mut send(nodes.address(1), "").await).await);
+    let says =
+        async |text: &str| Http::send(metrics, "GET /health", "").await.text().await.contains(text).then_some(());
+    eventually("health fails", async || says("all 1 connections have a call in progress").await).await;
+    api.put("a", "1").await.unwrap();
+    assert_eq!(watches.next().await.events.len(), 1);
+    drop(watches);
+    eventually("health passes", async || says("ready").await).await;
+    assert!(is_served(&mut send(nodes.address(1), "").await).await);
+}
+
+/// All cases share one wait for the time limit.
+#[tokio::test]
+async fn a_client_that_keeps_the_node_waiting_is_cut_off_but_no_idle_one_and_no_quiet_watch() {
+    let nodes = Nodes::start(1).await;
+    let address = nodes.address(1);
+    let evicted = async || Http::metric(address, "raft_etcd_evicted_connections_total").await;
+    let api = nodes.api(1);
+    let mut quiet = nodes.api(1).watch(watch_all(0)).await;
+    let mut idle = send(address, "").await;
+    assert!(is_served(&mut idle).await);
+    let mut second_header = send(address, "").await;
+    assert!(is_served(&mut second_header).await);
+    second_header.write_all(b"GET /ver").await.unwrap();
+    let _silent = send(address, "").await;
+    let _half_a_frame = send(address, "PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0\0\0").await;
+    let without_window = Endpoint::from_shared(format!("http://{address}")).unwrap().initial_stream_window_size(1);
+    let without_window = Api::at(&without_window);
+    let _unread = without_window.begin("/etcdserverpb.Maintenance/Status", &[], vec![0; 5]).await;
+
+    eventually("four connections are closed", async || (evicted().await >= Some(4)).then_some(())).await;
+    assert!(is_served(&mut idle).await);
+    api.put("a", "1").await.unwrap();
+    assert_eq!(quiet.next().await.events.len(), 1);
+    assert_eq!(evicted().await, Some(4));
+}
+
+#[tokio::test]
+async fn calls_without_a_request_do_not_count_as_in_progress() {
+    let nodes = Nodes::start_with(1, "max_connections = 1\n").await;
+    let stream = TokioIo::new(TcpStream::connect(nodes.address(1)).await.unwrap());
+    let (mut sender, connection) = hyper::client::conn::http2::handshake(TokioExecutor::new(), stream).await.unwrap();
+    tokio::spawn(connection);
+    let mut call = |path: &str| {
+        let request = hyper::Request::post(format!("http://a{path}")).header("content-type", "application/grpc");
+        let body = StreamBody::new(stream::pending::<Result<Frame<Bytes>, Infallible>>());
+        sender.send_request(request.body(body).unwrap())
+    };
+    let put = call("/etcdserverpb.KV/Put");
+    let _watch = call("/etcdserverpb.Watch/Watch").await.unwrap();
+    nodes.api(1).put("a", "1").await.unwrap();
+    put.await.unwrap_err();
+}
