@@ -69,6 +69,22 @@ async fn a_node_that_has_moved_and_leads_takes_the_writes_of_the_others() {
 }
 
 #[tokio::test]
+async fn a_malformed_request_of_a_peer_ends_its_stream_but_not_its_connection() {
+    let site = Site::new(3);
+    let one = left_alone(&site).await;
+    let two = mover(&site, 3).start().await.unwrap();
+    make_leader(&one).await;
+    let connection = eventually("a connection", async || one.raft().reports()?.for_requests(MOVER)).await;
+    let mut stream = connection.open().await.unwrap();
+    stream.send.write_all(&[0xff; 64]).await.unwrap();
+    assert_eq!(stream.recv.read_to_end(0).await.unwrap(), [0; 0]);
+    assert_eq!(one.submit(()).await, Ok(1));
+    assert_eq!(stream.connection.close_reason(), None);
+    one.shutdown().await.unwrap();
+    two.shutdown().await.unwrap();
+}
+
+#[tokio::test]
 async fn add_voter_takes_the_new_address_of_a_member() {
     let site = Site::new(3);
     let one = left_alone(&site).await;
