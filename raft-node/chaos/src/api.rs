@@ -50,6 +50,7 @@ impl From<Status> for Failure {
     fn from(status: Status) -> Failure {
         match status.message().strip_prefix("etcdserver: ") {
             Some("no leader" | "too many requests" | "mvcc: database space exceeded") => Failure::NotDone,
+            Some(message) if message.starts_with("cannot forward to the leader") => Failure::NotDone,
             // A status with a source was made on this side, of a connection that broke.
             _ if status.code() == Code::Unavailable || status.source().is_some() => Failure::InDoubt,
             _ => Failure::Other(status.message().to_owned()),
@@ -240,6 +241,8 @@ mod tests {
     #[test]
     fn only_what_a_fault_can_cause_is_excused() {
         assert_eq!(Failure::from(Status::unavailable("etcdserver: no leader")), Failure::NotDone);
+        let unsent = Status::unavailable("etcdserver: cannot forward to the leader: node 2: connection lost");
+        assert_eq!(Failure::from(unsent), Failure::NotDone);
         assert_eq!(Failure::from(Status::unavailable("etcdserver: request timed out")), Failure::InDoubt);
         assert_eq!(Failure::from(Status::from_error(std::io::Error::other("reset").into())), Failure::InDoubt);
         assert_eq!(Failure::from(Status::internal("a bug")), Failure::Other("a bug".to_owned()));
