@@ -11,10 +11,8 @@ use crate::types::{
 impl Raft {
     /// What this server knows of itself and, when it leads, of its followers.
     pub fn status(&self) -> Status {
-        let (role, followers) = match &self.role {
-            RoleState::Follower => (Role::Follower, Vec::new()),
-            RoleState::PreCandidate(_) => (Role::PreCandidate, Vec::new()),
-            RoleState::Candidate(_) => (Role::Candidate, Vec::new()),
+        let followers = match &self.role {
+            RoleState::Follower | RoleState::PreCandidate(_) | RoleState::Candidate(_) => Vec::new(),
             RoleState::Leader(leader) => {
                 let followers = leader.progress.iter().map(|(id, progress)| {
                     let (inflight_appends, inflight_bytes) =
@@ -40,14 +38,14 @@ impl Raft {
                         silent_for: self.now.since(progress.contact.last),
                     }
                 });
-                (Role::Leader, followers.collect())
+                followers.collect()
             }
         };
         let (uncommitted_bytes, unapplied_bytes) = self.log.backlog();
         Status {
             id: self.config.id,
             identity: self.config.identity,
-            role,
+            role: self.role(),
             current_term: self.hard_state.current_term,
             voted_for: self.hard_state.voted_for,
             leader: self.leader,
@@ -110,6 +108,16 @@ impl Raft {
     pub fn membership_at(&self, index: LogIndex) -> Option<&Membership> {
         let known = self.log.term_at(index).map(|_| self.memberships.at(index));
         known.filter(|membership| !membership.voters().is_empty())
+    }
+
+    /// This server's role.
+    pub fn role(&self) -> Role {
+        match self.role {
+            RoleState::Follower => Role::Follower,
+            RoleState::PreCandidate(_) => Role::PreCandidate,
+            RoleState::Candidate(_) => Role::Candidate,
+            RoleState::Leader(_) => Role::Leader,
+        }
     }
 
     /// Whether this server leads. Cheaper than [`status`](Self::status).

@@ -14,7 +14,7 @@ use raft_node_api::backoff::Patience;
 use raft_node_api::joining::Goal;
 use raft_node_api::protocol::{Member, may_pass};
 use raft_node_api::sessions::{Route, has_expired};
-use raft_node_api::{Consistency, MemberInfo};
+use raft_node_api::{Consistency, MemberInfo, StateMachine};
 use raft_node_client::{Dialler, Forwarder};
 use smallvec::smallvec;
 use tokio::sync::{oneshot, watch};
@@ -25,6 +25,8 @@ use crate::base::error::{Fatal, SnapshotError, TransferFailure};
 use crate::base::metrics::Metrics;
 use crate::base::reply::{Applied, OneShot, RequestError, Responder};
 use crate::base::request::{Batch, Life, Proposal, ReadRequest, Request, RequestQueue, Stopped, wait_for_end};
+use crate::base::state::RaftState;
+use crate::base::upkeep::Upkeep;
 use crate::base::view::View;
 use crate::peers::status::Standing;
 
@@ -55,6 +57,7 @@ pub struct Raft {
 pub(crate) struct Links {
     pub(crate) requests: Arc<dyn RequestQueue>,
     pub(crate) leader: watch::Receiver<Option<NodeId>>,
+    pub(crate) state: watch::Receiver<RaftState>,
     pub(crate) addresses: watch::Receiver<BTreeMap<NodeId, String>>,
     pub(crate) standing: watch::Receiver<Standing>,
     pub(crate) stopped: watch::Receiver<Stopped>,
@@ -62,7 +65,6 @@ pub(crate) struct Links {
     pub(crate) forwarder: Option<Forwarder>,
     pub(crate) lost_entries: Arc<AtomicBool>,
     pub(crate) checks: watch::Sender<Checks>,
-    pub(crate) was_reverted: Arc<AtomicBool>,
     pub(crate) advice: &'static dyn Advice,
 }
 
@@ -97,6 +99,13 @@ impl Raft {
         &self.metrics
     }
 
+    /// This node's term and role, its leader and the membership, as they change. The channel closes when the group stops.
+    ///
+    /// The node waits while a value is borrowed, so clone the value instead of keeping the borrow.
+    pub fn watch(&self) -> watch::Receiver<RaftState> {
+        self.links.state.clone()
+    }
+
     /// The leader of the current term, as it changes.
     pub fn leader(&self) -> watch::Receiver<Option<NodeId>> {
         self.links.leader.clone()
@@ -125,12 +134,6 @@ impl Raft {
     /// Whether [`stopped`](Self::stopped) would return at once.
     pub(crate) fn has_stopped(&self) -> bool {
         self.links.stopped.borrow().0.is_some()
-    }
-
-    /// Whether a leader has told this node, since its start, that it lacks entries which it had acknowledged.
-    #[doc(hidden)]
-    pub fn was_reverted(&self) -> bool {
-        self.links.was_reverted.load(Ordering::Relaxed)
     }
 
     /// See [`raft_core::Raft::lost_entries`].
@@ -404,6 +407,20 @@ impl Raft {
         Ok(self.status().await?.applied_index)
     }
 
+    /// Runs `work` on the thread of the state machine, between two batches of entries. It is for what each node does in
+    /// its own time, so it must change no reply and no answer, and it does not count as a client's request.
+    ///
+    /// If `work` fails, or the machine is no `M`, the group stops.
+    #[doc(hidden)]
+    pub async fn upkeep<M: StateMachine, T: Send + 'static>(
+        &self,
+        work: impl FnOnce(&mut M) -> Result<T, M::Error> + Send + 'static,
+    ) -> Result<T, RequestError> {
+        let (upkeep, outcome) = Upkeep::new(work);
+        self.send(Request::Upkeep(upkeep));
+        outcome.await.map_err(|_| RequestError::ShuttingDown)
+    }
+
     fn send(&self, request: Request) {
         self.links.requests.push(self.life, request);
     }
@@ -468,7 +485,11 @@ mod tests {
 
     /// The handle of a node that does nothing.
     fn raft(requests: mpsc::UnboundedSender<Request>) -> Raft {
+        let recovered = raft_core::Recovered::fresh(raft_core::Membership::of_voters([NodeId(1)]));
+        let core =
+            raft_core::Raft::new(raft_core::Config::new(NodeId(1), 0), recovered, raft_core::Instant(0)).unwrap();
         let links = Links {
+            state: watch::channel(RaftState::of(&core, false)).1,
             requests: Arc::new(requests),
             leader: watch::channel(None).1,
             addresses: watch::channel(BTreeMap::new()).1,
@@ -478,7 +499,6 @@ mod tests {
             forwarder: None,
             lost_entries: Arc::default(),
             checks: watch::Sender::default(),
-            was_reverted: Arc::default(),
             advice: Default::default(),
         };
         let life = Life { group: GroupId::FIRST, number: 1 };

@@ -39,6 +39,7 @@ pub use base::error::{
 pub use base::metrics::{Metrics, SnapshotMetrics, SnapshotStats};
 pub use base::reply::{Applied, Outcome, ReplySink, RequestError, Responder};
 pub use base::request::{Proposal, ReadRequest};
+pub use base::state::RaftState;
 pub use base::timings::{Stage, StageTimes, Timings};
 pub use event_loop::control::GroupStatus;
 pub use handle::Raft;

@@ -309,6 +309,41 @@ async fn a_machine_in_memory_starts_from_its_last_file_and_another_is_brought_up
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_watch_tells_of_leaders_and_members_but_not_of_commands() {
+    let mut cluster = Cluster::start(never()).await;
+    let mut watched = cluster.raft(NodeId(1)).watch();
+    let without_three = || async {
+        let leader = cluster.raft(cluster.leader().await);
+        // Either may have to be repeated.
+        let _ = leader.change_membership(raft_core::MembershipChange::new().remove(NodeId(3))).await;
+        let _ = leader.transfer_leadership(Some(NodeId(1))).await;
+        let state = cluster.raft(NodeId(1)).watch().borrow().clone();
+        state.role == raft_core::Role::Leader && state.is_membership_committed && !state.membership.contains(NodeId(3))
+    };
+    wait(without_three, "node 1 leads the two that remain").await;
+    assert!(watched.has_changed().unwrap());
+    let before = watched.borrow_and_update().clone();
+    assert_eq!(before.leader, Some(NodeId(1)));
+    cluster.write(0, 3).await;
+    let after = watched.borrow_and_update();
+    assert_eq!(after.has_changed(), *after != before, "only an election meanwhile is news");
+    drop(after);
+    cluster.close(NodeId(1)).await;
+    assert!(watched.has_changed().is_err());
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn upkeep_gets_the_machine_on_its_own_thread() {
+    let cluster = Cluster::start(never()).await;
+    cluster.write(0, 3).await;
+    cluster.catch_up(NodeId(1)).await;
+    let look = |machine: &mut Once<Lines>| Ok((machine.applied(), std::thread::current().name().map(str::to_owned)));
+    let (applied, thread) = cluster.raft(NodeId(1)).upkeep(look).await.unwrap();
+    assert!(applied >= LogIndex(3));
+    assert_eq!(thread.as_deref(), Some("raft-applier"));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_command_for_one_term_is_not_proposed_when_its_node_leads_again() {
     let cluster = Cluster::start(never()).await;
     let first = cluster.leader().await;

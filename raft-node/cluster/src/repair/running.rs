@@ -125,7 +125,7 @@ impl Repair {
             let status = raft.status().await.ok()?;
             // A new node may be told of the losses of the one that had its id.
             let was_member = first.identity == Some(status.identity);
-            if was_member && (raft.was_reverted() || matches!(first.phase, Phase::Leaving(_))) {
+            if was_member && (raft.watch().borrow().was_reverted || matches!(first.phase, Phase::Leaving(_))) {
                 let left = match files::check(&self.0.dir, &Cause::Reverted) {
                     Ok(()) => self.leave(dialler, &Cause::Reverted, true).await,
                     refused => refused,

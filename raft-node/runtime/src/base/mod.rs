@@ -21,8 +21,10 @@ pub(crate) mod reply;
 pub(crate) mod request;
 pub(crate) mod reserve;
 pub mod small_file;
+pub(crate) mod state;
 #[cfg(test)]
 pub(crate) mod testing;
 pub(crate) mod timings;
+pub(crate) mod upkeep;
 pub(crate) mod view;
 pub(crate) mod wakeups;

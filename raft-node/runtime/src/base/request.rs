@@ -12,6 +12,7 @@ use tokio::sync::{oneshot, watch};
 
 use super::error::{Fatal, SnapshotError, TransferFailure};
 use super::reply::{RequestError, Responder};
+use super::upkeep::Upkeep;
 use super::view::View;
 
 /// One run of a group on this node, from when it is opened until it is stopped.
@@ -75,6 +76,7 @@ pub(crate) enum Request {
     },
     Snapshot(oneshot::Sender<Result<LogIndex, SnapshotError>>),
     View(oneshot::Sender<Result<View, SnapshotError>>),
+    Upkeep(Upkeep),
     CompactLog,
     RemoveSpareSnapshots {
         older_than: Duration,
@@ -104,6 +106,7 @@ pub(crate) fn refuse(request: Request) {
         | Request::Transfer { .. }
         | Request::Snapshot(_)
         | Request::View(_)
+        | Request::Upkeep(_)
         | Request::CompactLog
         | Request::RemoveSpareSnapshots { .. }
         | Request::SetPriority(_)

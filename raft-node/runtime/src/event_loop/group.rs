@@ -1,6 +1,7 @@
 //! One group of a node: its driver, and the handling of everything that comes in for it.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use raft_core::driver::{Driver, RequestError};
@@ -20,6 +21,7 @@ use crate::base::defaults::STRICT_CATCH_UP_BELOW;
 use crate::base::error::{Fatal, SnapshotError};
 use crate::base::reply::Responder;
 use crate::base::request::{Batch, Life, ReadRequest, Request, Stopped, refuse};
+use crate::base::state::RaftState;
 use crate::base::timings::Probe;
 use crate::founding::binding::Binding;
 use crate::handle::Raft;
@@ -53,8 +55,9 @@ pub(crate) struct Group {
     /// Up to where the state machine's own state is known to be durable.
     pub(crate) durable: LogIndex,
     pub(crate) leader: watch::Sender<Option<NodeId>>,
-    /// What `leader` holds. To look there takes a lock.
-    pub(crate) told_leader: Option<NodeId>,
+    pub(crate) state: watch::Sender<RaftState>,
+    /// What `state` and `leader` hold. To look there takes a lock.
+    pub(crate) told: RaftState,
     pub(crate) stopped: watch::Sender<Stopped>,
     /// Measures the stages of writes, if that is switched on.
     pub(crate) probe: Probe,
@@ -236,6 +239,11 @@ impl Group {
                 self.progress.want_view(reply);
                 self.desk(node).order(Some(Task::View));
             }
+            Request::Upkeep(upkeep) => {
+                if !self.own.applier.keep_up(upkeep, node.outbox.batch()) {
+                    node.lost = Some("applier");
+                }
+            }
             Request::RemoveSpareSnapshots { older_than } => {
                 let task = self.own.snapshots.remove_spare(older_than);
                 self.desk(node).order(task);
@@ -297,6 +305,7 @@ impl Group {
             Request::Status(_)
             | Request::Snapshot(_)
             | Request::View(_)
+            | Request::Upkeep(_)
             | Request::CompactLog
             | Request::RemoveSpareSnapshots { .. }
             | Request::Introduce(..)
@@ -394,9 +403,18 @@ impl Group {
         let task = self.own.snapshots.tidying();
         self.desk(node).order(task);
         self.over |= self.handover.look(now, &self.driver);
-        let known = self.driver.core().leader();
-        if std::mem::replace(&mut self.told_leader, known) != known {
-            self.leader.send_replace(known);
+        if !self.told.is_up_to_date(self.driver.core(), self.own.was_reverted.load(Relaxed)) {
+            self.tell_state();
+        }
+    }
+
+    fn tell_state(&mut self) {
+        let before =
+            std::mem::replace(&mut self.told, RaftState::of(self.driver.core(), self.own.was_reverted.load(Relaxed)));
+        // First, so that whoever hears of a new leader finds that leader in the state.
+        self.state.send_replace(self.told.clone());
+        if before.leader != self.told.leader {
+            self.leader.send_replace(self.told.leader);
         }
     }
 

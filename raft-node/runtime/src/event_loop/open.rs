@@ -31,6 +31,7 @@ use crate::base::layout;
 use crate::base::liveness::Presence;
 use crate::base::metrics::{Metrics, SnapshotMetrics};
 use crate::base::request::{Life, Stopped};
+use crate::base::state::RaftState;
 use crate::base::timings::{Probe, Pulse};
 use crate::handle::{Links, Raft};
 use crate::peers::admission::Doorkeeper;
@@ -168,12 +169,14 @@ impl Tools {
     fn links(
         &self,
         own: &GroupState,
+        state: watch::Receiver<RaftState>,
         leader: watch::Receiver<Option<NodeId>>,
         addresses: watch::Receiver<BTreeMap<NodeId, String>>,
         stopped: watch::Receiver<Stopped>,
     ) -> Links {
         Links {
             requests: Arc::new(self.requests.clone()),
+            state,
             leader,
             addresses,
             standing: self.standing.clone(),
@@ -182,7 +185,6 @@ impl Tools {
             forwarder: self.forwarder.clone(),
             lost_entries: own.lost_entries.clone(),
             checks: watch::Sender::default(),
-            was_reverted: own.was_reverted.clone(),
             advice: self.advice,
         }
     }
@@ -261,10 +263,12 @@ pub(crate) fn open<M: StateMachine>(
         was_reverted: Arc::default(),
         pulse: Pulse::default(),
     };
-    let (leader, leader_seen) = watch::channel(None);
+    let told = RaftState::of(&core, false);
+    let (state, state_seen) = watch::channel(told.clone());
+    let (leader, leader_seen) = watch::channel(told.leader);
     let (stopped, stopped_seen) = watch::channel(Stopped::default());
     let (published, addresses) = watch::channel(BTreeMap::new());
-    let links = tools.links(&own, leader_seen, addresses, stopped_seen);
+    let links = tools.links(&own, state_seen, leader_seen, addresses, stopped_seen);
     let group = Group {
         driver: Driver::new(core),
         own,
@@ -277,7 +281,8 @@ pub(crate) fn open<M: StateMachine>(
         // by then it is known whether the machine has snapshots.
         durable: LogIndex::ZERO,
         leader,
-        told_leader: None,
+        state,
+        told,
         told_catching_up: false,
         stopped,
         probe: Probe::new(marker),

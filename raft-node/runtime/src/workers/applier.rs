@@ -24,6 +24,7 @@ use crate::base::latency::Latency;
 use crate::base::reply::{Delivery, Flusher, Outcome, RequestError, Responder};
 use crate::base::request::ReadRequest;
 use crate::base::timings::Marker;
+use crate::base::upkeep::Upkeep;
 use crate::base::view::View;
 use crate::base::wakeups::Wakeups;
 use crate::snapshot::event::SnapshotEvent;
@@ -291,6 +292,10 @@ impl<S: StateMachine> Applier<S> {
             self.persisting = Some(self.applied.index);
         }
         Ok(())
+    }
+
+    pub(crate) fn keep_up(&mut self, upkeep: Upkeep) -> Result<(), Failed> {
+        upkeep.run(&mut self.machine).map_err(|cause| self.fail(cause))
     }
 
     /// Continues a cut or a persist that was begun. Returns whether it has to be called again.

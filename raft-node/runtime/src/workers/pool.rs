@@ -26,6 +26,7 @@ use super::queries::{QUERIES_WITHIN, Spent};
 use super::shutdown::Farewell;
 use crate::base::cancel::CallOff;
 use crate::base::request::{Request, refuse};
+use crate::base::upkeep::Upkeep;
 use crate::base::wakeups::Wakeups;
 use crate::snapshot::manager::Task;
 
@@ -77,6 +78,7 @@ struct Item {
 enum What {
     Job(Job),
     Task(Task),
+    Upkeep(Upkeep),
     /// Restore the machine from a snapshot, on a thread of its own, which then sends [`What::Restored`] to this queue.
     Restore(Job, Sender<Items>),
     /// The restore has ended.
@@ -130,6 +132,9 @@ pub(crate) trait Submit: Send {
 
     /// Queues a task for a snapshot, behind the jobs. `false` when the thread is gone.
     fn order(&mut self, task: Task, batch: Option<&mut Batch>) -> bool;
+
+    /// The same for upkeep.
+    fn keep_up(&mut self, upkeep: Upkeep, batch: Option<&mut Batch>) -> bool;
 
     /// Drops the machine when all queued jobs are done, and then passes on the farewell.
     ///
@@ -188,6 +193,11 @@ impl<S: StateMachine> Submit for Submitter<S> {
         self.send(What::Task(task), batch)
     }
 
+    fn keep_up(&mut self, upkeep: Upkeep, batch: Option<&mut Batch>) -> bool {
+        self.place.pending.fetch_add(1, Ordering::AcqRel);
+        self.send(What::Upkeep(upkeep), batch)
+    }
+
     fn end(self: Box<Self>, farewell: Farewell) {
         self.call_off.call();
         // No reference to the machine may stay here: it must be dropped on a thread of the pool, and not on the loop's,
@@ -241,6 +251,7 @@ trait Served: Send + Sync {
     /// Does the job. Returns the queries that are left when it takes too long.
     fn job(&self, job: Job) -> Option<Job>;
     fn task(&self, task: Task);
+    fn keep_up(&self, upkeep: Upkeep);
     /// Sends the answers.
     fn answer(&self);
     /// Sends the answers, and continues what was begun for a snapshot. Returns whether it has to be called again.
@@ -269,6 +280,11 @@ impl<S: StateMachine> Served for Place<S> {
 
     fn task(&self, task: Task) {
         guard(&mut self.lock(), |applier| applier.begin(task));
+        self.pending.fetch_sub(1, Ordering::AcqRel);
+    }
+
+    fn keep_up(&self, upkeep: Upkeep) {
+        guard(&mut self.lock(), |applier| applier.keep_up(upkeep));
         self.pending.fetch_sub(1, Ordering::AcqRel);
     }
 
@@ -436,6 +452,10 @@ impl Worker {
                 self.answer();
                 whom.task(task);
                 self.remember(whom);
+            }
+            What::Upkeep(upkeep) => {
+                self.answer();
+                whom.keep_up(upkeep);
             }
             What::Restore(job, back) => self.send_away(whom, job, back),
             // Only a machine that is `away` sends this: see above.

@@ -44,6 +44,7 @@ impl Served for Bad {
         None
     }
     fn task(&self, _: Task) {}
+    fn keep_up(&self, _: Upkeep) {}
     fn answer(&self) {}
     fn attend(&self) -> bool {
         false
