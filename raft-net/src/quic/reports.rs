@@ -123,14 +123,23 @@ impl Reports {
     /// Sends `own`, which must fit into a packet (1000 bytes do), to all peers that are connected. Returns these peers,
     /// each with the last report that has come on its connection, if any has. Never waits.
     pub fn exchange(&self, own: &Bytes) -> BTreeMap<NodeId, Option<Bytes>> {
+        let connected = self.shared.upgrade().map(|shared| connected(&shared)).unwrap_or_default();
+        let own = Bytes::from([&[self.topic], &own[..]].concat());
+        for connection in connected.values() {
+            // Fails if the peer takes no datagrams, or has just gone.
+            let _ = connection.send_datagram(own.clone());
+        }
+        self.received()
+    }
+
+    /// Returns what [`exchange`](Self::exchange) does, but sends nothing.
+    #[doc(hidden)]
+    pub fn received(&self) -> BTreeMap<NodeId, Option<Bytes>> {
         let Some(shared) = self.shared.upgrade() else { return BTreeMap::new() };
         let connected = connected(&shared);
         let mut last = self.last.lock();
         last.retain(|(peer, _), (id, _)| connected.get(peer).is_some_and(|connection| connection.stable_id() == *id));
-        let own = Bytes::from([&[self.topic], &own[..]].concat());
         for (peer, connection) in &connected {
-            // Fails if the peer takes no datagrams, or has just gone.
-            let _ = connection.send_datagram(own.clone());
             for datagram in std::iter::from_fn(|| arrived(connection)).filter(|datagram| !datagram.is_empty()) {
                 last.insert((*peer, datagram[0]), (connection.stable_id(), datagram.slice(1..)));
             }

@@ -12,8 +12,6 @@ use tokio::sync::watch;
 
 use super::view::View;
 
-/// A change of the role or the members that comes without a change of the leader shows after this time at most.
-const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 /// How long a change waits until the receivers can see it. Later ones do not wait until that has happened.
 const SEND_TIMEOUT: Duration = Duration::from_millis(100);
 
@@ -110,11 +108,12 @@ impl Events {
 
     /// Takes over the role and the members until the node stops.
     pub(super) async fn follow(self: Arc<Self>, raft: Raft) {
-        let mut leader = raft.leader();
-        while let Ok(status) = raft.status().await {
-            self.update(|view| view.update(&status));
-            if let Ok(Err(_)) = tokio::time::timeout(CHECK_INTERVAL, leader.changed()).await {
-                break;
+        let mut watched = raft.watch();
+        loop {
+            let state = watched.borrow_and_update().clone();
+            self.update(|view| view.update(&state));
+            if watched.changed().await.is_err() {
+                return;
             }
         }
     }

@@ -1,6 +1,7 @@
 //! What a replica knows of itself and its cluster, as it changes.
 
-use raft_core::{LogIndex, NodeId, Role, Status};
+use raft_core::{LogIndex, NodeId, Role};
+use raft_node_runtime::RaftState;
 
 /// What a node knows of itself and its cluster. See [`Replica::events`](crate::Replica::events).
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -38,9 +39,9 @@ impl View {
     }
 
     /// Takes over all but what the state machine reports itself. Returns whether anything has changed.
-    pub(super) fn update(&mut self, status: &Status) -> bool {
-        let (voters, learners) = (status.membership.voters().to_vec(), status.membership.learners().to_vec());
-        let new = View { role: status.role, leader: status.leader, voters, learners, ..*self };
+    pub(super) fn update(&mut self, state: &RaftState) -> bool {
+        let (voters, learners) = (state.membership.voters().to_vec(), state.membership.learners().to_vec());
+        let new = View { role: state.role, leader: state.leader, voters, learners, ..*self };
         std::mem::replace(self, new) != *self
     }
 }

@@ -1,15 +1,11 @@
 //! Notices damage that does not stop a node by itself.
 
 use std::path::Path;
-use std::time::Duration;
 
 use raft_node::kv::KvMonitor;
 use raft_node::{Damage, Raft};
 
 use super::remedy::Damaged;
-
-/// Time between two checks.
-const INTERVAL: Duration = Duration::from_millis(200);
 
 /// Returns only when the node must be stopped, with the reason.
 pub(super) async fn watch(raft: &Raft, store: &KvMonitor, data_dir: &Path) -> anyhow::Error {
@@ -17,7 +13,10 @@ pub(super) async fn watch(raft: &Raft, store: &KvMonitor, data_dir: &Path) -> an
         if let Err(error) = check(raft, store, data_dir) {
             return error;
         }
-        tokio::time::sleep(INTERVAL).await;
+        tokio::select! {
+        () = store.failed() => {}
+        () = raft.metrics().snapshots.damaged() => {}
+        }
     }
 }
 

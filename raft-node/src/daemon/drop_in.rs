@@ -10,7 +10,6 @@ use std::time::Duration;
 
 use anyhow::{Result, bail};
 use futures_util::future::join_all;
-use parking_lot::Mutex;
 use raft_core::{NodeId, Status};
 use raft_net::durable;
 use raft_net::hosts::{OtherCluster, Statement};
@@ -24,6 +23,7 @@ use raft_node_cluster::monitoring::Application as _;
 use raft_node_cluster::repair::Repair;
 use raft_node_cluster::status;
 use raft_node_runtime::founding::rules;
+use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
 use super::advice::AS_ETCD;
@@ -68,7 +68,7 @@ fn has_other_cluster(NodeConfig { id, data_dir, .. }: &NodeConfig, caller: &str)
 pub(super) struct InPlaceOfEtcd {
     config: NodeConfig,
     /// The last caller from another cluster.
-    caller: Arc<Mutex<Option<Statement>>>,
+    caller: watch::Sender<Option<Statement>>,
 }
 
 impl InPlaceOfEtcd {
@@ -77,7 +77,7 @@ impl InPlaceOfEtcd {
         if let Ok(caller) = fs::read_to_string(config.data_dir.join(OTHER_CLUSTER)) {
             return Err(has_other_cluster(config, &raft_net::harmless(caller.trim())));
         }
-        Ok(InPlaceOfEtcd { config: config.clone(), caller: Arc::default() })
+        Ok(InPlaceOfEtcd { config: config.clone(), caller: watch::Sender::default() })
     }
 
     /// Notes such a caller, and says why the names differ. The second part of a name is a hash of the founders.
@@ -85,7 +85,7 @@ impl InPlaceOfEtcd {
         let founders = |cluster: &str| cluster.split('-').nth(1).map(str::to_owned);
         let (own, last) = (founders(&self.config.cluster), self.caller.clone());
         Arc::new(move |caller| {
-            *last.lock() = Some(caller.clone());
+            last.send_replace(Some(caller.clone()));
             let why = if founders(&caller.cluster) == own {
                 "they have begun with different data or tokens. Founders must all restore the same snapshot, or none"
             } else {
@@ -123,6 +123,7 @@ impl InPlaceOfEtcd {
         repair: &Repair,
     ) -> Result<()> {
         let mut refused_since = None;
+        let (mut state, mut standing, mut callers) = (raft.watch(), raft.standing(), self.caller.subscribe());
         while let Ok(own) = raft.status().await {
             if own.membership.members().len() > 1 {
                 drop_in.peer_trust.check().map_err(anyhow::Error::msg)?;
@@ -151,6 +152,13 @@ impl InPlaceOfEtcd {
                 follow_moves(raft, &own, &others);
             }
             sleep(INTERVAL).await;
+            if !is_in_doubt(&own) && refused_since.is_none() && !repair.is_running() {
+                tokio::select! {
+                    _ = state.changed() => {}
+                    _ = standing.changed() => {}
+                    _ = callers.changed() => {}
+                }
+            }
         }
         std::future::pending().await
     }
@@ -158,7 +166,13 @@ impl InPlaceOfEtcd {
     /// Fails if the last caller is from an older cluster, whose leader still has a member at this node's address.
     async fn check_caller(&self, drop_in: &DropIn) -> Result<()> {
         let NodeConfig { id, data_dir, .. } = &self.config;
-        let Some(caller) = self.caller.lock().take() else { return Ok(()) };
+        let mut caller = None;
+        // Taking it is no news.
+        self.caller.send_if_modified(|last| {
+            caller = last.take();
+            false
+        });
+        let Some(caller) = caller else { return Ok(()) };
         let leader = status_of_leader(&self.config, drop_in, *id, caller.clone()).await;
         let is_own_address = |address: &str| is_same_address(address, &drop_in.address);
         if leader.is_some_and(|leader| rules::stops_lone_founder(&leader, is_own_address)) {
@@ -211,10 +225,14 @@ fn why_refused(raft: &Raft, own: &Status) -> Option<String> {
     ))
 }
 
-/// The statuses of the others whose membership is committed, if this node may have missed a change.
+/// Whether this node may have missed a change of the membership.
+fn is_in_doubt(own: &Status) -> bool {
+    own.leader.is_none() || !own.membership.contains(own.id)
+}
+
+/// The statuses of the others whose membership is committed, if this node is in doubt.
 async fn ask_others_in_doubt(raft: &Raft, application: &KvApplication, own: &Status) -> Vec<NodeStatus> {
-    let is_in_doubt = own.leader.is_none() || !own.membership.contains(own.id);
-    if !is_in_doubt {
+    if !is_in_doubt(own) {
         return Vec::new();
     }
     let mut others = ask_others(raft, application).await;
@@ -234,6 +252,8 @@ async fn ask_others(raft: &Raft, application: &KvApplication) -> Vec<NodeStatus>
 /// Returns once a peer is connected, and the newest membership among the others has this node. A connection alone is not
 /// enough: a peer that is behind admits a removed member too.
 async fn log_when_accepted(raft: &Raft, application: &KvApplication) {
+    // A member that is alone may stay so.
+    drop(raft.watch().wait_for(|state| state.membership.members().len() > 1).await);
     loop {
         if let Some(peer) = raft.reports().and_then(|reports| reports.connected_peers().pop_first()) {
             let newest = ask_others(raft, application).await.into_iter().max_by_key(|other| other.membership_index);

@@ -86,6 +86,7 @@ impl Follower<'_> {
         // Until this read is answered, the store may be older than the file.
         until_answered(|| kv_service.state()).await?;
         let mut committed = None;
+        let mut changes = kv_service.changes();
         loop {
             let status = raft.status().await.map_err(|_| Error::Stopped)?;
             if status.membership_index <= status.commit_index {
@@ -97,7 +98,11 @@ impl Follower<'_> {
             }
             self.publish(&known);
             self.store(&known).await;
-            sleep(INTERVAL).await;
+            if self.stored.as_ref() == Some(&known) {
+                changes.next(INTERVAL).await;
+            } else {
+                sleep(INTERVAL).await;
+            }
         }
     }
 

@@ -1,6 +1,7 @@
 //! Looks after a running node: finds out whether it can serve, says so, and has it hand over if another node would do
 //! better.
 
+mod certificate;
 mod slow_disk;
 
 use std::convert::Infallible;
@@ -12,6 +13,7 @@ use raft_net::Reports;
 use raft_node_runtime::Raft;
 use tokio::task::JoinHandle;
 
+use self::certificate::Certificate;
 use self::slow_disk::{SlowDisk, Totals};
 use super::findings::{Findings, Problems};
 use super::voters::{Progress, Report, Shortage, Syncs, Voters};
@@ -19,8 +21,10 @@ use crate::disk::UsedUp;
 
 /// Time between two looks.
 const INTERVAL: Duration = Duration::from_millis(200);
-/// A certificate counts as expired so much earlier, so that a leader has handed over by then.
-const EXPIRY_MARGIN: Duration = Duration::from_secs(2);
+/// The same at an idle node. A look costs a measurement of the disk, and a report to each peer.
+const IDLE_INTERVAL: Duration = Duration::from_secs(1);
+/// A node is idle when it has had no new entry and no problem for so long.
+const IDLE_AFTER: Duration = Duration::from_secs(2);
 /// Pause after an attempt to hand over that has failed. Each attempt delays writes for a moment.
 const HAND_OVER_AGAIN_AFTER: Duration = Duration::from_secs(3);
 /// Least time between two compactions of the log on a disk that is short of space.
@@ -34,6 +38,9 @@ pub struct Monitor {
     /// The node's configured priority as a leader, and whether it is lowered to 0.
     priority: (u8, bool),
     findings: Arc<Findings>,
+    certificate: Certificate,
+    /// The last entry in the log and the last one applied, and since when the node has been at rest with them.
+    resting: ([LogIndex; 2], Instant),
     progress: Progress,
     shortage: Shortage,
     slow_disk: SlowDisk,
@@ -51,7 +58,9 @@ impl Monitor {
     pub fn new(findings: Arc<Findings>, priority: u8) -> Self {
         Monitor {
             priority: (priority, false),
+            certificate: Certificate::new(findings.node.tls.clone()),
             findings,
+            resting: ([LogIndex::ZERO; 2], Instant::now()),
             progress: Progress::default(),
             shortage: Shortage::default(),
             slow_disk: SlowDisk::default(),
@@ -65,12 +74,22 @@ impl Monitor {
     /// Looks after the node until this future is dropped. From now on the node no longer counts as starting.
     pub async fn run(&mut self, raft: &Raft) -> Infallible {
         self.findings.raft.get_or_init(|| raft.clone());
+        let mut state = raft.watch();
+        let entries = || raft.metrics().storage.as_ref().map(|log| log.entries());
         loop {
+            state.mark_unchanged();
+            let (looked_at, entries_before) = (Instant::now(), entries());
             // Otherwise the node is ending.
             if let Ok(status) = raft.status().await {
                 self.look(raft, &status);
             }
+            let is_idle = self.resting.1.elapsed() >= IDLE_AFTER;
+            // A leader admits writes by the reports of the others, so those must be fresh as soon as there are entries.
+            let is_still_idle = || entries() == entries_before && !state.has_changed().unwrap_or(true);
             tokio::time::sleep(INTERVAL).await;
+            while is_idle && is_still_idle() && looked_at.elapsed() < IDLE_INTERVAL {
+                tokio::time::sleep(INTERVAL).await;
+            }
         }
     }
 
@@ -104,7 +123,7 @@ impl Monitor {
             self.progress.excuse_applying();
         }
         let not_applied = self.progress.not_applied(status, now);
-        let unfit = self.certificate(time).or_else(|| voters.wrong_clock(clock)).or(not_applied);
+        let unfit = self.certificate.problem(time).or_else(|| voters.wrong_clock(clock)).or(not_applied);
         let (for_writes, when_used_up, no_room) = voters.room(status.id, disk, reserve, application.advice_when_full());
         let is_cluster_full = when_used_up != UsedUp::Wait;
         application.limit_writes(for_writes, when_used_up);
@@ -124,6 +143,10 @@ impl Monitor {
         });
         let local = slow.or_else(|| application.local_problem(time));
         let problem = problem.or_else(|| local.clone()).or_else(|| voters.unhealthy_leader(status.leader));
+        let indexes = [status.last_log.index, status.applied_index];
+        if indexes != self.resting.0 || problem.is_some() || room < reserve {
+            self.resting = (indexes, now);
+        }
         let problems = Problems { first: problem.clone(), besides_space: besides_space.or(local) };
         findings.last.lock().disk = Some((disk, reserve));
         let before = std::mem::replace(&mut findings.last.lock().problems, problems);
@@ -161,12 +184,6 @@ impl Monitor {
             return Vec::new();
         }
         others.of_successors.into_iter().filter(|(time, _)| self.slow_disk.yields_to(*time)).map(|(_, id)| id).collect()
-    }
-
-    fn certificate(&self, time: SystemTime) -> Option<String> {
-        let tls = self.findings.node.tls.borrow();
-        let error = tls.check_at(time).and_then(|()| tls.check_at(time + EXPIRY_MARGIN)).err()?;
-        Some(format!("no client can connect: {error}"))
     }
 
     fn connections(&self, raft: &Raft) -> Option<String> {

@@ -42,7 +42,10 @@ impl Repair {
                         Ok(place) if this.tried.lock().place == Some(*record.place.insert(place)) => {
                             Response::Done(Bytes::new())
                         }
-                        Ok(_) => Response::Busy { retry_after: PAUSE },
+                        Ok(_) => {
+                            this.place_given.notify_one();
+                            Response::Busy { retry_after: PAUSE }
+                        }
                         Err(other) => Response::Refused { later: true, why: format!("node {other} is being repaired") },
                     })
                 }
@@ -96,7 +99,10 @@ impl Repair {
 
     async fn keep_record(&self, raft: &Raft) {
         let (mut measured, mut has_failed) = (Instant::now(), false);
+        let (mut state, mut addresses) = (raft.watch(), raft.addresses());
         while let Ok(status) = raft.status().await {
+            // No channel tells of the steps of a repair, or of the commit index.
+            let is_on_the_move = self.is_running() || status.commit_index.0 < self.0.record.lock().seen;
             let is_due = measured.elapsed() >= LOOK_AGAIN_AFTER;
             if is_due {
                 let this = self.0.clone();
@@ -115,17 +121,23 @@ impl Repair {
                 }
                 has_failed = written.is_err();
             }
-            sleep(PAUSE).await;
+            tokio::select! {
+                () = sleep(if is_on_the_move { PAUSE } else { LOOK_AGAIN_AFTER }) => {}
+                () = self.0.place_given.notified() => {}
+                Ok(()) = state.changed() => {}
+                Ok(()) = addresses.changed() => {}
+            }
         }
     }
 
     /// Returns `Some` when the node's next start is to set its files aside.
     async fn watch(&self, raft: &Raft, dialler: &Dialler, first: &Record) -> Option<()> {
+        let (mut state, mut standing) = (raft.watch(), raft.standing());
         loop {
             let status = raft.status().await.ok()?;
             // A new node may be told of the losses of the one that had its id.
             let was_member = first.identity == Some(status.identity);
-            if was_member && (raft.watch().borrow().was_reverted || matches!(first.phase, Phase::Leaving(_))) {
+            if was_member && (state.borrow().was_reverted || matches!(first.phase, Phase::Leaving(_))) {
                 let left = match files::check(&self.0.dir, &Cause::Reverted) {
                     Ok(()) => self.leave(dialler, &Cause::Reverted, true).await,
                     refused => refused,
@@ -142,7 +154,10 @@ impl Repair {
             if is_blank && status.identity == 0 && raft.standing().borrow().barred.is_some() {
                 return self.await_replacement(raft, dialler).await;
             }
-            sleep(PAUSE).await;
+            tokio::select! {
+            changed = state.changed() => changed.ok()?,
+            changed = standing.changed() => changed.ok()?,
+            }
         }
     }
 

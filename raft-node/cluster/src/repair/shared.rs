@@ -34,6 +34,8 @@ pub(super) struct Shared {
     pub(super) tried: Mutex<Record>,
     pub(super) set_aside_bytes: AtomicU64,
     pub(super) restart: Notify,
+    /// Tells the task that writes the record that another node has got a place in it.
+    pub(super) place_given: Notify,
 }
 
 impl Repair {
@@ -58,6 +60,7 @@ impl Repair {
             record: Mutex::new(record),
             set_aside_bytes: files::bytes(dir).into(),
             restart: Notify::new(),
+            place_given: Notify::new(),
         })))
     }
 

@@ -17,12 +17,14 @@ use raft_node_cluster::status;
 use raft_node_kv::service::KvService;
 use raft_node_runtime::{Raft, RequestError};
 use tokio::sync::watch;
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 use crate::api::Node;
 
 /// Time between two checks.
 const INTERVAL: Duration = Duration::from_millis(200);
+/// The same while the port is open, and the node has a leader and waits for nothing.
+const IDLE_INTERVAL: Duration = Duration::from_secs(1);
 /// The node's loop is blocked if it gives no status in so many intervals.
 const BLOCKED_AFTER: usize = 50;
 /// How long a node is without a leader or without progress before it asks the others, and the time between two rounds.
@@ -58,7 +60,7 @@ pub(crate) async fn follow(node: Arc<Node>, verdict: watch::Sender<Option<Unavai
     let publish = |new| verdict.send_if_modified(|old| std::mem::replace(old, new) != new);
     let raft = node.kv_service.raft();
     let mut availability = Availability::default();
-    let mut members = raft.addresses();
+    let (mut state, mut standing) = (raft.watch(), raft.standing());
     let mut asked_at = None::<Instant>;
     while let Ok(status) = own_status(raft, || publish(Some(Unavailable::Blocked))).await {
         let now = Instant::now();
@@ -68,15 +70,18 @@ pub(crate) async fn follow(node: Arc<Node>, verdict: watch::Sender<Option<Unavai
             gets_snapshot: !raft.metrics().snapshots.snapshot().incoming.is_empty(),
             status,
         };
-        publish(availability.judge(&own, now));
+        let unavailable = availability.judge(&own, now);
+        publish(unavailable);
         if availability.needs_others(now) && asked_at.is_none_or(|at| now >= at + ASK_AFTER) {
             let others = ask_others(&node.kv_service).await;
             availability.hear(&own.status, &others, Instant::now());
             asked_at = Some(now);
         } else {
-            // A node that is removed should not fail requests for another interval.
-            if let Ok(Err(_)) = timeout(INTERVAL, members.changed()).await {
-                return;
+            let is_idle = unavailable.is_none() && own.status.leader.is_some() && !own.is_waiting();
+            tokio::select! {
+                () = sleep(if is_idle { IDLE_INTERVAL } else { INTERVAL }) => {}
+                Ok(()) = state.changed() => {}
+                Ok(()) = standing.changed() => {}
             }
         }
     }

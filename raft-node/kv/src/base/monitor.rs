@@ -2,13 +2,13 @@
 
 use std::panic::AssertUnwindSafe;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, OnceLock};
 
 use parking_lot::{Mutex, MutexGuard};
 use raft_node_runtime::{Damage, Durations};
 use raft_storage::background::numbered_files;
-use tokio::sync::watch;
+use tokio::sync::{SetOnce, watch};
 
 use super::error::KvError;
 use super::feed::Feed;
@@ -23,7 +23,7 @@ pub struct KvMonitor(Arc<Shared>);
 struct Shared {
     dir: PathBuf,
     /// The first failure, and whether it is damage.
-    failure: OnceLock<(String, bool)>,
+    failure: AssertUnwindSafe<SetOnce<(String, bool)>>,
     /// Bytes of changes that are in memory only.
     buffered: AtomicU64,
     /// Free bytes that a compaction of the present files needs.
@@ -78,6 +78,12 @@ impl KvMonitor {
         let Some((why, is_damage)) = self.0.failure.get() else { return Ok(()) };
         let (dir, why) = (self.0.dir.clone(), why.clone());
         Err(if *is_damage { KvError::Damaged { dir, what: why } } else { KvError::Failed { dir, why } })
+    }
+
+    /// Waits until [`check`](Self::check) fails.
+    #[doc(hidden)]
+    pub async fn failed(&self) {
+        self.0.failure.wait().await;
     }
 
     /// Free bytes that the store needs on its disk to write what it has in memory, to end its leases, and then to compact
@@ -230,7 +236,8 @@ impl KvMonitor {
         if error.is_damage() {
             Damage::record(&self.0.dir, why);
         }
-        self.0.failure.get_or_init(|| (why.to_owned(), error.is_damage()));
+        // The first failure stays.
+        let _ = self.0.failure.set((why.to_owned(), error.is_damage()));
         error
     }
 

@@ -24,13 +24,18 @@ pub(super) struct Budget {
 impl Budget {
     /// Begins a new budget, with which no more than `space` bytes of the disks are taken.
     pub(super) fn renew(&self, space: u64, when_used_up: UsedUp) {
-        self.when_used_up.send_replace(when_used_up);
+        self.when_used_up.send_if_modified(|old| std::mem::replace(old, when_used_up) != *old);
         self.bytes.store(i64::try_from(space.div_ceil(COPIES)).unwrap_or(i64::MAX), Ordering::Relaxed);
     }
 
     /// Whether puts are refused.
     pub(super) fn is_full(&self) -> bool {
         *self.when_used_up.borrow() != UsedUp::Wait
+    }
+
+    /// Changes when [`is_full`](Self::is_full) does.
+    pub(super) fn watch(&self) -> watch::Receiver<UsedUp> {
+        self.when_used_up.subscribe()
     }
 
     /// Counts a command of this `size`. Beyond the budget, one that `may_be_refused` gets the error as its response.

@@ -1,9 +1,9 @@
-//! What a node does for history by itself. Each duty checks the node again and again, so a failure is only logged.
+//! What a node does for history by itself. A duty that fails tries again, so its failure is only logged.
 
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use raft_core::Status;
+use raft_node_runtime::RaftState;
 use tokio::time::{Instant, sleep};
 
 use super::leading::{INTERVAL, Setback, SetbackLog, leading, propose};
@@ -17,7 +17,7 @@ const FIRST_COMPACTION: Duration = Duration::from_secs(5);
 const COMPACT_EVERY: Duration = Duration::from_mins(5);
 /// Compacted history stays for so long, for watches and reads that are under way.
 const SWEEP_AFTER: Duration = Duration::from_secs(1);
-/// How often the store is asked whether it has blocks of keys to count, and the pause between two blocks.
+/// How often a store that changes is asked whether it has blocks of keys to count, and the pause between two blocks.
 const COUNT_EVERY: Duration = Duration::from_secs(1);
 const COUNT_PAUSE: Duration = Duration::from_millis(1);
 const WARN_EVERY: Duration = Duration::from_mins(1);
@@ -72,12 +72,21 @@ impl Duties {
     async fn keep_state(&self, service: &KvService) {
         let mut url_log = SetbackLog::default();
         let mut alarm_log = SetbackLog::default();
+        let (mut changes, mut budget) = (service.changes(), service.budget.watch());
         loop {
+            let mut is_done = false;
             if let Ok(Done { value: state, .. }) = service.peek(None, request::State).await {
-                url_log.note(self.publish_url(service, &state).await, "this node's URL is not listed yet");
-                alarm_log.note(update_alarm(service, &state).await, "the alarm for lack of space is not up to date");
+                let url = self.publish_url(service, &state).await;
+                let alarm = update_alarm(service, &state).await;
+                is_done = url.is_ok() && alarm.is_ok();
+                url_log.note(url, "this node's URL is not listed yet");
+                alarm_log.note(alarm, "the alarm for lack of space is not up to date");
             }
-            sleep(INTERVAL).await;
+            tokio::select! {
+                () = sleep(INTERVAL), if !is_done => {}
+                () = changes.next(INTERVAL) => {}
+                Ok(()) = budget.changed() => {}
+            }
         }
     }
 
@@ -100,7 +109,7 @@ impl Duties {
             let old = noted.partition_point(|(at, _)| at.elapsed() >= retention);
             if let Some((_, revision)) = noted.drain(..old).next_back()
                 && revision > service.progress().compacted
-                && leading(service).await.is_some()
+                && leading(service).is_some()
             {
                 compact(service, revision).await;
             }
@@ -112,7 +121,7 @@ impl Duties {
         sleep(FIRST_COMPACTION).await;
         loop {
             let revision = service.progress().revision.saturating_sub(kept);
-            if revision > service.progress().compacted.max(0) && leading(service).await.is_some() {
+            if revision > service.progress().compacted.max(0) && leading(service).is_some() {
                 compact(service, revision).await;
             }
             sleep(COMPACT_EVERY).await;
@@ -123,7 +132,7 @@ impl Duties {
 /// On the leader, raises the alarm when the disks are full, and clears an automatic alarm when they no longer are.
 async fn update_alarm(service: &KvService, state: &State) -> Result<(), Setback> {
     let is_full = service.budget.is_full();
-    if (is_full || !state.alarms.is_empty()) && leading(service).await.is_some() {
+    if (is_full || !state.alarms.is_empty()) && leading(service).is_some() {
         let stale = state.alarms.iter().find(|(_, alarm)| **alarm == Alarm::Automatic && !is_full);
         if let Some((&node, _)) = stale {
             propose(service, &Command::Alarm { node, alarm: None }).await?;
@@ -143,10 +152,15 @@ async fn compact(service: &KvService, revision: i64) {
 
 async fn expire(service: &KvService) {
     let mut warned = None::<Instant>;
+    let mut changes = service.changes();
     loop {
-        sleep(INTERVAL).await;
-        while let Some(Status { current_term, .. }) = leading(service).await {
-            match leases::expire(&service.leader, current_term).await {
+        if leading(service).is_some() && service.progress().leases > 0 {
+            sleep(INTERVAL).await;
+        } else {
+            changes.next(INTERVAL).await;
+        }
+        while let Some(RaftState { term, .. }) = leading(service) {
+            match leases::expire(&service.leader, term).await {
                 Expiry::Ended => continue,
                 Expiry::NoSpace if warned.is_none_or(|at| at.elapsed() >= WARN_EVERY) => {
                     warned = Some(Instant::now());
@@ -162,22 +176,32 @@ async fn expire(service: &KvService) {
 /// Has the store count its keys ahead of the lists that need the counts.
 async fn count_blocks(service: &KvService) {
     let mut log = SetbackLog::default();
-    let mut pause = COUNT_EVERY;
+    let mut changes = service.changes();
+    sleep(COUNT_EVERY).await;
     loop {
-        sleep(pause).await;
         let outcome = service.peek(None, request::CountBlock).await;
-        pause = if outcome.as_ref().is_ok_and(|done| done.value) { COUNT_PAUSE } else { COUNT_EVERY };
+        let has_more = outcome.as_ref().is_ok_and(|done| done.value);
         log.note(outcome.map(drop).map_err(Setback::from), "keys are not counted ahead, so lists may be slow");
+        if has_more {
+            sleep(COUNT_PAUSE).await;
+        } else {
+            changes.next(COUNT_EVERY).await;
+        }
     }
 }
 
 async fn sweep(service: &KvService) {
-    let mut swept = 0;
+    let (mut changes, mut swept) = (service.changes(), 0);
     loop {
         let compacted = service.progress().compacted;
         // What is removed before it is flushed never takes room on the disk.
-        sleep(if service.store().is_short_of_space() { INTERVAL / 10 } else { SWEEP_AFTER }).await;
-        if compacted > swept && service.sweep(compacted, service.store().is_short_of_space()).await.is_ok() {
+        let pause = if service.store().is_short_of_space() { INTERVAL / 10 } else { SWEEP_AFTER };
+        if compacted <= swept {
+            changes.next(pause).await;
+            continue;
+        }
+        sleep(pause).await;
+        if service.sweep(compacted, service.store().is_short_of_space()).await.is_ok() {
             swept = compacted;
         }
     }

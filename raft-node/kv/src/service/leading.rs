@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use raft_core::{Role, Status};
-use raft_node_runtime::RequestError;
+use raft_core::Role;
+use raft_node_runtime::{RaftState, RequestError};
 use tokio::time::timeout;
 
 use super::KvService;
@@ -11,7 +11,7 @@ use crate::auth::Caller;
 use crate::commands;
 use crate::commands::Command;
 
-/// Time between two checks of a duty. A lease outlives its time to live by about as much.
+/// Least time between two checks of a duty. A lease outlives its time to live by about as much.
 pub(super) const INTERVAL: Duration = Duration::from_millis(200);
 
 /// Why a step of a duty was not taken.
@@ -46,9 +46,9 @@ impl SetbackLog {
     }
 }
 
-/// This node's status, if it leads.
-pub(super) async fn leading(service: &KvService) -> Option<Status> {
-    service.raft().status().await.ok().filter(|status| status.role == Role::Leader)
+/// This node's state, if it leads.
+pub(super) fn leading(service: &KvService) -> Option<RaftState> {
+    Some(service.raft().watch().borrow().clone()).filter(|state| state.role == Role::Leader)
 }
 
 /// Never forwards: what a leader has decided does not hold for the next one.

@@ -1,6 +1,7 @@
 //! Keeps the [records of members](crate::commands::Members) up to date, and gives the votes that were asked for.
 
 use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
 
 use raft_core::NodeId;
 use raft_node_api::joining::Goal;
@@ -33,6 +34,7 @@ pub(super) async fn announce(service: &KvService, own: &Announcement) {
     let Announcement { name, client_urls, peer_urls } = own.clone();
     let node = service.raft().id().0;
     let command = request::Member { node, edit: MemberEdit::Announce { name, client_urls, peer_urls } };
+    let mut changes = service.changes();
     loop {
         let mut is_announced = false;
         if let Ok(records) = service.member_records().await {
@@ -49,21 +51,32 @@ pub(super) async fn announce(service: &KvService, own: &Announcement) {
         }
         if is_announced {
             service.is_announced.store(true, Relaxed);
+            changes.next(INTERVAL).await;
+        } else {
+            sleep(INTERVAL).await;
         }
-        sleep(INTERVAL).await;
     }
 }
 
 /// Never returns.
 pub(super) async fn promote(service: &KvService) {
+    let mut changes = service.changes();
     loop {
         sleep(INTERVAL).await;
-        let records = service.member_records().await.unwrap_or_default();
+        if leading(service).is_none() {
+            changes.next(Duration::ZERO).await;
+            continue;
+        }
+        let Ok(records) = service.member_records().await else { continue };
+        // No channel tells when a learner has caught up.
+        if records.values().all(|record| !record.wants_vote) {
+            changes.next(Duration::ZERO).await;
+        }
         for (node, _) in records.into_iter().filter(|(_, record)| record.wants_vote) {
-            let Some(status) = leading(service).await else { break };
-            let (id, membership) = (NodeId(node), &status.membership);
+            let Some(state) = leading(service) else { break };
+            let (id, membership) = (NodeId(node), &state.membership);
             let goal = Goal { id, votes: true, ..Goal::default() };
-            if membership.is_voter(id) && !membership.is_joint() && status.membership_index <= status.commit_index {
+            if membership.is_voter(id) && !membership.is_joint() && state.is_membership_committed {
                 if let Err(error) = propose(service, &Command::Member { node, edit: MemberEdit::Promoted }).await {
                     tracing::debug!(node, %error, "a new member votes, but its record does not say so yet");
                 }

@@ -4,12 +4,17 @@
 //! The leader first waits for the cluster's founding id. That id shows that all members have reached version 0.3.0, which
 //! applies both commands. Version 0.1.0 would pass over them, and diverge in silence.
 
+use std::time::Duration;
+
 use raft_node_api::{Consistency, kv};
 use tokio::time::timeout;
 
 use super::leading::{INTERVAL, Setback, SetbackLog, leading, propose};
 use super::{Duties, KvService};
 use crate::commands::{Command, Phase, Progress, new_cluster_id};
+
+/// How often a node that serves etcd's API checks whether a store without history has become empty.
+const KEYS_CHECKED_EVERY: Duration = Duration::from_secs(2);
 
 /// An entry of the switch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -37,7 +42,10 @@ pub(super) async fn run(duties: &Duties, service: &KvService) {
     let mut log = SetbackLog::default();
     while !is_done(&service.progress()) {
         log.note(advance(duties, service).await, "the store has not switched to history in its newest format yet");
-        let _ = timeout(INTERVAL / 4, progress.wait_for(is_done)).await;
+        let before = service.progress();
+        let is_due = next_step(&before, *service.is_switching.borrow(), true).is_ok_and(|step| step.is_some());
+        let has_moved = |now: &Progress| (now.phase, now.upgrade) != (before.phase, before.upgrade) || is_done(now);
+        let _ = timeout(if is_due { INTERVAL / 4 } else { KEYS_CHECKED_EVERY }, progress.wait_for(has_moved)).await;
     }
 }
 
@@ -48,7 +56,7 @@ async fn advance(duties: &Duties, service: &KvService) -> Result<(), Setback> {
         is_wanted = duties.url.is_some() && (duties.founded || has_no_keys(service).await?);
         service.is_switching.send_replace(is_wanted);
     }
-    if leading(service).await.is_none() {
+    if leading(service).is_none() {
         return Ok(());
     }
     let has_founding_id = service.raft().foundings().own().borrow().id().is_some();

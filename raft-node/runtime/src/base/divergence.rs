@@ -65,5 +65,5 @@ pub(crate) fn announced(reports: &Reports, own: NodeId) -> BTreeMap<NodeId, LogI
         let (index, others): (u64, Vec<u64>) = postcard::from_bytes(&report?).ok()?;
         others.contains(&own.0).then_some((peer, LogIndex(index)))
     };
-    reports.on_topic(TOPIC).exchange(&Bytes::new()).into_iter().filter_map(decode).collect()
+    reports.on_topic(TOPIC).received().into_iter().filter_map(decode).collect()
 }

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 use std::panic::{RefUnwindSafe, UnwindSafe};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, OnceLock};
 
 use parking_lot::Mutex;
 use raft_core::NodeId;
@@ -47,7 +47,7 @@ pub struct SnapshotMetrics {
     pub(crate) outgoing: Mutex<BTreeMap<NodeId, Arc<SnapshotProgress>>>,
     pub(crate) incoming: Mutex<BTreeMap<NodeId, Arc<SnapshotProgress>>>,
     pub(crate) unsent: Mutex<BTreeMap<NodeId, String>>,
-    pub(crate) damage: Arc<OnceLock<String>>,
+    pub(crate) damage: Arc<tokio::sync::SetOnce<String>>,
 }
 
 /// The values of [`SnapshotMetrics`] at one moment.
@@ -87,6 +87,12 @@ impl SnapshotMetrics {
     /// consider replacing the node.
     pub fn damage(&self) -> Option<&str> {
         self.damage.get().map(String::as_str)
+    }
+
+    /// Waits until there is [damage](Self::damage).
+    #[doc(hidden)]
+    pub async fn damaged(&self) {
+        self.damage.wait().await;
     }
 
     /// The values at present.

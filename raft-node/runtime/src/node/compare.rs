@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use raft_core::{LogIndex, Membership, NodeId, Status};
+use raft_core::{LogIndex, Membership, NodeId};
 use raft_net::Reports;
 
 use crate::base::checks::Checks;
@@ -24,6 +24,8 @@ use crate::workers::periodic::{Periodic, Timer};
 /// Another kind of digest needs another topic.
 const TOPIC: u8 = b'd';
 const INTERVAL: Duration = Duration::from_millis(200);
+/// A report that has not changed is sent again after so long, since it may have been lost.
+const REPEAT_AFTER: Duration = Duration::from_secs(1);
 /// The digest is saved in every second round, so a crash loses less than half a second of it.
 const SAVE_AFTER: Duration = Duration::from_millis(300);
 
@@ -51,6 +53,27 @@ impl Report {
     }
 }
 
+/// The report that was sent last, and to whom.
+#[derive(Default)]
+struct Sent {
+    report: Bytes,
+    to: Vec<NodeId>,
+    at: Option<Instant>,
+}
+
+impl Sent {
+    /// Whether the `report` has to be sent now. Then it counts as sent.
+    fn renew(&mut self, report: &Bytes, peers: &Peers, now: Instant) -> bool {
+        // A peer without a report has a new connection, on which it has not got ours either.
+        let is_known = self.report == *report && self.to.iter().eq(peers.keys()) && peers.values().all(Option::is_some);
+        if is_known && self.at.is_some_and(|at| now < at + REPEAT_AFTER) {
+            return false;
+        }
+        *self = Sent { report: report.clone(), to: peers.keys().copied().collect(), at: Some(now) };
+        true
+    }
+}
+
 pub(super) fn spawn(raft: Raft, file: Arc<DigestFile>, reports: &Reports, inbox: Inbox) -> io::Result<Periodic> {
     let reports = reports.on_topic(TOPIC);
     Periodic::spawn("raft-compare", move |timer| {
@@ -63,29 +86,36 @@ pub(super) fn spawn(raft: Raft, file: Arc<DigestFile>, reports: &Reports, inbox:
 
 /// Returns why the node must stop; `None` if it stops anyway.
 fn run(raft: &Raft, file: &DigestFile, reports: &Reports, timer: &Timer) -> Option<Fatal> {
+    let (id, watched) = (raft.id(), raft.watch());
     let mut saved_at = Instant::now();
+    let mut sent = Sent::default();
     loop {
         if saved_at.elapsed() >= SAVE_AFTER {
             saved_at = Instant::now();
             file.save_progress();
         }
-        let status = raft.blocking_status()?;
-        let own = Report { identity: status.identity, summary: file.digest.lock().summary() };
-        let peers = members(&status.membership, reports.exchange(&own.encode()));
+        watched.has_changed().ok()?;
+        let state = watched.borrow().clone();
+        let own = Report { identity: state.identity, summary: file.digest.lock().summary() };
+        let peers = members(&state.membership, reports.received());
+        let encoded = own.encode();
+        if sent.renew(&encoded, &peers, Instant::now()) {
+            reports.exchange(&encoded);
+        }
 
         let before = file.differing.lock().clone();
         let mut differing = before.clone();
-        note_stopped(announced(reports, status.id), &peers, &status.membership, &mut differing);
-        raft.note_checks(|checks| note(&own.summary, &peers, &status.membership, &mut differing, checks));
+        note_stopped(announced(reports, id), &peers, &state.membership, &mut differing);
+        raft.note_checks(|checks| note(&own.summary, &peers, &state.membership, &mut differing, checks));
         let is_changed = differing != before;
         *file.differing.lock() = differing;
-        let adopted = to_adopt(&status, &peers);
+        let adopted = to_adopt(id, state.leader, &state.membership, &peers);
         let has_adopted = adopted.is_some_and(|peer| file.digest.lock().adopt(peer));
         if is_changed || has_adopted {
             file.save();
         }
 
-        if let Some((majority, index)) = outvoted(&own.summary, &peers, &status.membership) {
+        if let Some((majority, index)) = outvoted(&own.summary, &peers, &state.membership) {
             return Some(Fatal::Diverged { majority, index });
         }
         if !timer.sleep(INTERVAL) {
@@ -138,13 +168,13 @@ fn note(own: &Summary, peers: &Peers, membership: &Membership, differing: &mut D
 ///
 /// Whoever adopts a digest vouches for it from then on. So a follower trusts only its leader, from which it has its
 /// state. A leader trusts its followers only if all voters are there, and none contradicts another.
-fn to_adopt<'a>(status: &Status, peers: &'a Peers) -> Option<&'a Summary> {
-    if status.leader != Some(status.id) {
-        return report_of(peers, status.leader?).map(|report| &report.summary);
+fn to_adopt<'a>(own: NodeId, leader: Option<NodeId>, membership: &Membership, peers: &'a Peers) -> Option<&'a Summary> {
+    if leader != Some(own) {
+        return report_of(peers, leader?).map(|report| &report.summary);
     }
     let all = || peers.values().flatten().map(|report| &report.summary);
     let oldest = all().min_by_key(|summary| summary.origin)?;
-    let are_there = status.membership.voters().iter().all(|id| *id == status.id || peers.contains_key(id));
+    let are_there = membership.voters().iter().all(|id| *id == own || peers.contains_key(id));
     let agrees = |other: &Summary| other.origin != oldest.origin || matches!(oldest.compare(other), Some((_, true)));
     // A peer that has only just connected may yet contradict the others.
     let have_reported = peers.values().all(Option::is_some);
@@ -237,7 +267,8 @@ mod tests {
         let mut status = core.unwrap().status();
         let mut origin = |leader: Option<u64>, all: &[_]| {
             status.leader = leader.map(NodeId);
-            to_adopt(&status, &peers(&voters(3), all)).map(|summary| summary.origin.0)
+            to_adopt(status.id, status.leader, &status.membership, &peers(&voters(3), all))
+                .map(|summary| summary.origin.0)
         };
         let (old, young) = (Some((0, 0)), Some((50, 0)));
         assert_eq!(
@@ -246,5 +277,25 @@ mod tests {
         );
         assert_eq!(origin(Some(1), &[None, old]), None, "node 2 is still to report");
         assert_eq!((origin(Some(1), &[old]), origin(Some(1), &[old, Some((0, 9))])), (None, None));
+    }
+
+    #[test]
+    fn a_report_is_sent_when_somebody_may_lack_it() {
+        let (mut sent, begin) = (Sent::default(), Instant::now());
+        let theirs = || Some(Report { identity: 0, summary: Summary { origin: LogIndex(0), sums: Vec::new() } });
+        let one = Peers::from([(NodeId(2), theirs())]);
+        let two = Peers::from([(NodeId(2), theirs()), (NodeId(3), theirs())]);
+        let reconnected = Peers::from([(NodeId(2), theirs()), (NodeId(3), None)]);
+        for (millis, report, peers, is_sent) in [
+            (0, "a", &one, true),
+            (800, "a", &one, false),
+            (1000, "a", &one, true),
+            (1200, "b", &one, true),
+            (1400, "b", &two, true),
+            (1600, "b", &two, false),
+            (1800, "b", &reconnected, true),
+        ] {
+            assert_eq!(sent.renew(&report.into(), peers, begin + Duration::from_millis(millis)), is_sent, "{millis}");
+        }
     }
 }

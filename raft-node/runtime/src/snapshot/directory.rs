@@ -11,13 +11,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use raft_core::{GroupId, LogId, LogIndex, NodeId, SnapshotId, SnapshotMeta, Term};
 use raft_node_api::Staged;
+use tokio::sync::SetOnce;
 
 use super::file::{FileHeader, FileReader, FileWriter};
 use super::names::{ASIDE, Kind, index_of, kind_of, last_of, name, parts_in, rename, sync_dir};
@@ -92,7 +93,7 @@ pub(crate) struct Directory {
     parked: Mutex<Option<Intake>>,
     removers: Removers,
     /// The first damage that was found in a whole file.
-    pub(crate) damage: Arc<OnceLock<String>>,
+    pub(crate) damage: Arc<SetOnce<String>>,
 }
 
 /// A received snapshot. Its file is in `State::stored`, too.
@@ -149,7 +150,7 @@ impl Directory {
         // The process may have been killed after it had renamed a file, and before that was durable.
         sync_dir(dir).map_err(io)?;
         let (mut stored, mut parts, mut unreadable) = (Vec::new(), Vec::new(), Vec::new());
-        let damage = Arc::new(OnceLock::new());
+        let damage = Arc::new(SetOnce::new());
         for entry in fs::read_dir(dir).map_err(io)? {
             let path = entry.map_err(io)?.path();
             let name = path.file_name().map(|name| name.to_string_lossy().into_owned()).unwrap_or_default();
@@ -163,7 +164,8 @@ impl Directory {
                     Err(error @ SnapshotFileError::Damaged { .. }) => {
                         // No error yet: a state machine with a disk of its own does not need the file.
                         tracing::error!(%error, "this snapshot is put aside: its name begins with `damaged-` now, and it may be deleted");
-                        damage.get_or_init(|| error.to_string());
+                        // The first cause stays.
+                        let _ = damage.set(error.to_string());
                         fs::rename(&path, dir.join(format!("damaged-{name}"))).map_err(io)?;
                         continue;
                     }
@@ -289,7 +291,8 @@ impl Directory {
     /// Notes why a whole file cannot be read, if that is damage.
     pub(crate) fn note_damage(&self, error: &SnapshotFileError) {
         if matches!(error, SnapshotFileError::Damaged { .. }) {
-            self.damage.get_or_init(|| error.to_string());
+            // The first cause stays.
+            let _ = self.damage.set(error.to_string());
         }
     }
 
