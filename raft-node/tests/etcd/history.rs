@@ -76,3 +76,23 @@ async fn a_full_disk_raises_the_alarm_until_keys_are_deleted_and_compacted() {
         eventually("the room is free", async || api.put(&key.to_string(), value.clone()).await.ok()).await;
     }
 }
+
+/// The node limits its snapshots and a follower's catch-up for as long as its state machine gets queries.
+#[tokio::test]
+async fn a_node_with_history_leaves_its_store_alone_while_no_client_asks() {
+    let nodes = Nodes::start(1).await;
+    let revision = nodes.api(1).put("key", "value").await.unwrap();
+    nodes.api(1).kv().compact(CompactionRequest { revision, physical: false }).await.unwrap();
+    let wake_ups = || {
+        let threads = std::fs::read_dir(format!("/proc/{}/task", nodes.cluster.pid(1).unwrap())).unwrap();
+        let mut statuses = threads.filter_map(|it| std::fs::read_to_string(it.ok()?.path().join("status")).ok());
+        let applier = statuses.find(|status| status.starts_with("Name:\traft-applier\n")).unwrap();
+        applier.lines().find(|line| line.starts_with("voluntary_ctxt_switches")).unwrap().to_owned()
+    };
+    eventually("the thread of the store sleeps for 2 s", async || {
+        let before = wake_ups();
+        tokio::time::sleep(std::time::Duration::from_secs(2)).await;
+        (wake_ups() == before).then_some(())
+    })
+    .await;
+}

@@ -132,11 +132,7 @@ pub fn needs_of_query(query: &[u8]) -> Vec<Need> {
             Query::Lease { lease, with_keys: true } => needs.push(Need::Lease(Access::Read, lease)),
             Query::Lease { with_keys: false, .. } => needs.push(Need::User),
             Query::Leases => needs.push(Need::AllLeases),
-            Query::Cost { .. }
-            | Query::Sweep { .. }
-            | Query::ChangeSlice { .. }
-            | Query::Members
-            | Query::CountBlock => {
+            Query::Cost { .. } | Query::ChangeSlice { .. } | Query::Members => {
                 needs.push(Need::Own);
             }
         }

@@ -108,19 +108,14 @@ pub enum Query {
     /// The [`Cost`] of a transaction, if it were applied now. It fails beyond [`MAX_WORK`], or if it `is_brief` beyond
     /// [`BRIEF_WORK`].
     Cost { txn: Txn, is_brief: bool },
-    /// Has this node remove some of the history `below` a revision, as far as it is compacted. Whether there is more, as
-    /// `bool`. With `frees_space`, it then rewrites its files.
-    Sweep { below: i64, frees_space: bool },
+    /// [`Members`]. It is also answered while history is off.
+    Members,
     /// A [`Slice`] that continues a long transaction, and the [work](MAX_WORK) that it has taken, as `(Slice, u64)`.
     TxnSlice(Range),
     /// The [`Phase`] of the switch to format 4. It is also answered while history is off.
     Upgrade,
     /// The first [`ChangeSlice`] of the keys in any of these ranges, from a change on.
     ChangeSlice { ranges: Vec<KeyRange>, from: ChangeId, with_previous: bool },
-    /// [`Members`]. It is also answered while history is off.
-    Members,
-    /// Has this node count one more block of keys, which speeds up later counts. Whether there was one, as `bool`.
-    CountBlock,
 }
 
 /// What a command or a query gets.

@@ -59,11 +59,9 @@ request!(Query::Slice { range: Range, continues: bool } => super::Slice);
 request!(Query::Changes { keys: KeyRange, from: i64 } => super::Changes);
 request!(Query::Lease { lease: i64, with_keys: bool } => Option<super::Lease>);
 request!(Query::Leases => Vec<i64>);
-request!(Query::Sweep { below: i64, frees_space: bool } => bool);
 request!(Query::Upgrade => super::Phase);
 request!(Query::ChangeSlice { ranges: Vec<KeyRange>, from: super::ChangeId, with_previous: bool } => super::ChangeSlice);
 request!(Query::Members => super::Members);
-request!(Query::CountBlock => bool);
 
 impl Request for Put {
     type Message = Command;

@@ -178,7 +178,7 @@ impl Counts {
 
 impl Mvcc {
     /// Counts and divides the first block that is due, or its beginning if it is long. Returns whether there was one.
-    pub(super) fn count_block(&mut self, backend: &Backend) -> Result<bool, KvError> {
+    pub(crate) fn count_block(&mut self, backend: &Backend) -> Result<bool, KvError> {
         let counts = &mut self.counts;
         let Some(start) = counts.first_due() else { return Ok(false) };
         let end = counts.blocks.range::<Bytes, _>((Excluded(&start), Unbounded)).next().map(|(end, _)| &end[..]);

@@ -71,16 +71,6 @@ pub(super) struct Mvcc {
     reply_bytes: usize,
 }
 
-/// What has come of a query.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Queried {
-    /// There is no answer: it would have needed the disk.
-    OutOfReach,
-    Answered,
-    /// There is an answer, and the store should begin a flush. None is under way.
-    WantsFlush,
-}
-
 /// What is stored under [`Tag::Meta`].
 #[derive(Default)]
 struct Meta {
@@ -378,7 +368,8 @@ impl Mvcc {
         Ok(())
     }
 
-    /// Answers a query of history. The store has applied the entries up to `applied`.
+    /// Answers a query of history. The store has applied the entries up to `applied`. Returns `false`, without an
+    /// answer, if the query is beyond `reach`.
     pub(super) fn query(
         &mut self,
         backend: &mut Backend,
@@ -386,7 +377,7 @@ impl Mvcc {
         query: &[u8],
         reach: Reach,
         answer: &mut BytesMut,
-    ) -> Result<Queried, KvError> {
+    ) -> Result<bool, KvError> {
         macro_rules! answer {
             ($result:expr) => {{
                 let result = $result;
@@ -400,10 +391,10 @@ impl Mvcc {
             Ok(Query::Members) => answer!(Ok(&self.members)),
             Ok(_) if !self.is_on() => answer!(Err::<(), _>(Failure::Off.into())),
             Ok(Query::Slice { range, .. }) if range.keys.is_one() && range.revision <= 0 => {
-                let Some(slice) = self.present_key(backend, &range, reach)? else { return Ok(Queried::OutOfReach) };
+                let Some(slice) = self.present_key(backend, &range, reach)? else { return Ok(false) };
                 answer!(Ok(slice));
             }
-            Ok(_) if reach == Reach::Memory => return Ok(Queried::OutOfReach),
+            Ok(_) if reach == Reach::Memory => return Ok(false),
             Ok(Query::Slice { range, continues }) => {
                 answer!(self.checked_slice(backend, &range, continues, &mut Work::unlimited()));
             }
@@ -418,16 +409,8 @@ impl Mvcc {
             }
             Ok(Query::Lease { lease, with_keys }) => answer!(self.lease(backend, lease, with_keys)),
             Ok(Query::Leases) => answer!(Ok(self.monitor.leases().ids())),
-            Ok(Query::CountBlock) => answer!(Ok(self.count_block(backend)?)),
-            Ok(Query::Sweep { below, frees_space }) => {
-                let swept = self.sweep(backend, below, frees_space)?;
-                answer!(Ok(swept.has_more));
-                if swept.wants_flush {
-                    return Ok(Queried::WantsFlush);
-                }
-            }
         }
-        Ok(Queried::Answered)
+        Ok(true)
     }
 
     fn response<T: Serialize>(&self, at: LogId, result: Result<T, Stop>) -> Result<Response<T>, KvError> {

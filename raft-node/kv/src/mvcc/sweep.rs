@@ -53,16 +53,16 @@ impl DeletedKeys {
 }
 
 /// What a sweep leaves to do.
-pub(super) struct Swept {
+pub(crate) struct Swept {
     /// It should be asked for again.
-    pub(super) has_more: bool,
+    pub(crate) has_more: bool,
     /// The store should begin a flush. None is under way.
-    pub(super) wants_flush: bool,
+    pub(crate) wants_flush: bool,
 }
 
 impl Mvcc {
     /// Deletes the oldest changes through the active buffer. So no deletion is durable before the mark that allows it.
-    pub(super) fn sweep(&mut self, backend: &mut Backend, below: i64, frees_space: bool) -> Result<Swept, KvError> {
+    pub(crate) fn sweep(&mut self, backend: &mut Backend, below: i64, frees_space: bool) -> Result<Swept, KvError> {
         let below = below.min(self.state.compacted);
         self.whole_from = self.whole_from.max(below);
         backend.poll_flush()?;

@@ -10,6 +10,7 @@ use super::leading::{INTERVAL, Setback, SetbackLog, leading, propose};
 use super::leases::{self, Expiry};
 use super::members::{self, Announcement};
 use super::{Done, KvService, switch, until_answered};
+use crate::KvStore;
 use crate::commands::{Alarm, Command, Phase, Progress, State, request};
 
 /// When revisions beyond a number are compacted for the first time, and from then on how often, as in etcd.
@@ -175,13 +176,9 @@ async fn expire(service: &KvService) {
 
 /// Has the store count its keys ahead of the lists that need the counts.
 async fn count_blocks(service: &KvService) {
-    let mut log = SetbackLog::default();
     let mut changes = service.changes();
     sleep(COUNT_EVERY).await;
-    loop {
-        let outcome = service.peek(None, request::CountBlock).await;
-        let has_more = outcome.as_ref().is_ok_and(|done| done.value);
-        log.note(outcome.map(drop).map_err(Setback::from), "keys are not counted ahead, so lists may be slow");
+    while let Ok(has_more) = service.raft().upkeep(KvStore::count_block).await {
         if has_more {
             sleep(COUNT_PAUSE).await;
         } else {

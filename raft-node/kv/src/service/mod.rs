@@ -45,10 +45,8 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout_at};
 
 use crate::auth::Caller;
-use crate::commands::{
-    AuthFailure, BRIEF_WORK, Command, Failure, MAX_TOTAL, Phase, Progress, Query, Request, State, request,
-};
-use crate::{KvMonitor, commands};
+use crate::commands::{AuthFailure, BRIEF_WORK, Command, Failure, MAX_TOTAL, Phase, Progress, Query, Request, State};
+use crate::{KvMonitor, KvStore, commands};
 
 /// How long a request may take, besides two election timeouts. It waits out an election, because some clients repeat a
 /// write that has failed.
@@ -402,7 +400,8 @@ impl KvService {
     pub async fn sweep(&self, below: i64, frees_space: bool) -> Result<(), Error> {
         // A transaction that begins later reads no revision below the present compaction mark.
         self.leader.wait_for_readers().await;
-        while self.peek(None, request::Sweep { below, frees_space }).await?.value {
+        let some = move |store: &mut KvStore| store.sweep(below, frees_space);
+        while self.raft().upkeep(some).await.map_err(|_| Error::Stopped)? {
             sleep(Duration::from_millis(1)).await;
         }
         Ok(())

@@ -160,8 +160,7 @@ impl Applier for Stores {
         let progress = *machine.store.monitor().progress().borrow();
         // Each store removes compacted history at its own times.
         if progress.phase == commands::Phase::On && inner.dice.chance(1, 10) {
-            let sweep = commands::encode(&commands::Query::Sweep { below: progress.compacted, frees_space: false });
-            machine.store.query(&sweep, &mut BytesMut::new()).map_err(|error| error.to_string())?;
+            machine.store.sweep(progress.compacted, false).map_err(|error| error.to_string())?;
             inner.judge.counts.swept += u64::from(progress.upgrade == commands::Phase::On);
         }
         if inner.dice.chance(1, 60) {

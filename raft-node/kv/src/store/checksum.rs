@@ -104,7 +104,7 @@ mod tests {
 
     use super::*;
     use crate::commands;
-    use crate::commands::{Command as History, Query};
+    use crate::commands::Command as History;
     use crate::db::testing::wait_until;
     use crate::store::testing::open;
 
@@ -147,8 +147,7 @@ mod tests {
         let puts = ["a", "b", "c", "d"].map(|value| put("key", value));
         let commands =
             [&[commands::encode(&enable)], &puts[..], &[commands::encode(&compact), Checksum::request(7)]].concat();
-        let sweep = commands::encode(&Query::Sweep { below: 4, frees_space: false });
-        let swept = checksum(&commands, 1, |store| store.query(&sweep, &mut bytes::BytesMut::new()).unwrap());
+        let swept = checksum(&commands, 1, |store| assert!(!store.sweep(4, false).unwrap()));
         assert_eq!(checksum(&commands, 1, |_| ()), swept);
     }
 }

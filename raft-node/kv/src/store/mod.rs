@@ -36,7 +36,7 @@ use crate::base::monitor::KvMonitor;
 use crate::buffer::AT_ONCE;
 use crate::commands::{self, is_marked};
 use crate::db::open::KvOptions;
-use crate::mvcc::{Mvcc, Queried};
+use crate::mvcc::Mvcc;
 use crate::{Answer, Command, MAX_SESSION_REPLIES, MAX_SESSIONS, MAX_VALUE_BYTES, Query, Refusal, Reply, auth, mvcc};
 
 /// Most entries of a batch that is applied on the node's loop while history is on. To find out whether they can be, each key
@@ -174,13 +174,22 @@ impl KvStore {
         self.mvcc.load(&self.backend, self.applied, Users::has_key)
     }
 
-    /// Answers a query of history. Returns `false`, without an answer, if that is beyond `reach`.
-    fn query_history(&mut self, query: &[u8], reach: Reach, answer: &mut BytesMut) -> Result<bool, KvError> {
-        let outcome = self.mvcc.query(&mut self.backend, self.applied, query, reach, answer)?;
-        if outcome == Queried::WantsFlush {
+    /// Removes some of the history `below` a revision, as far as it is compacted. Returns whether there is more. With
+    /// `frees_space`, the store then rewrites its files.
+    pub(crate) fn sweep(&mut self, below: i64, frees_space: bool) -> Result<bool, KvError> {
+        if !self.mvcc.is_on() {
+            return Ok(false);
+        }
+        let swept = self.mvcc.sweep(&mut self.backend, below, frees_space)?;
+        if swept.wants_flush {
             self.begin_flush();
         }
-        Ok(outcome != Queried::OutOfReach)
+        Ok(swept.has_more)
+    }
+
+    /// Counts one more block of keys, which speeds up later counts. Returns whether there was one.
+    pub(crate) fn count_block(&mut self) -> Result<bool, KvError> {
+        Ok(self.mvcc.is_on() && self.mvcc.count_block(&self.backend)?)
     }
 
     /// Answers any query that its caller may ask. Returns `false`, without an answer, if that is beyond `reach`.
@@ -208,7 +217,9 @@ impl KvStore {
             },
             Ok(Query::Scan { .. }) if reach == Reach::Memory => return Ok(false),
             Ok(Query::Scan { start, end, limit }) => self.scan(start, end.map(|end| &**end), limit, answer)?,
-            Err(_) if is_marked(query) => return self.query_history(query, reach, answer),
+            Err(_) if is_marked(query) => {
+                return self.mvcc.query(&mut self.backend, self.applied, query, reach, answer);
+            }
             Err(_) => Answer::Refused(Refusal::Malformed).encode_to(answer),
         }
         Ok(true)

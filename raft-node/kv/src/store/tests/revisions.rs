@@ -142,12 +142,12 @@ impl Node {
     }
 
     pub(super) fn sweep(&mut self, frees_space: bool) {
-        while self.ask(&Query::Sweep { below: i64::MAX, frees_space }).unwrap() {}
+        while self.store.sweep(i64::MAX, frees_space).unwrap() {}
     }
 
     /// Has the store count one block of keys. Returns whether there was one.
     pub(super) fn count_block(&mut self) -> bool {
-        self.ask(&Query::CountBlock).unwrap()
+        self.store.count_block().unwrap()
     }
 
     /// Loses what is not flushed, and replays it without replies.
