@@ -74,6 +74,7 @@ impl Server {
         };
         config.commit_notification_delay = Duration::from_millis(if config.seed % 5 == 1 { 2 } else { 0 });
         config.early_election = config.seed % 3 == 1;
+        config.quick_start = config.seed % 7 == 1;
         config.quiesce_after = config.seed.is_multiple_of(2).then_some(Duration::from_millis(200));
         let recovered = Recovered::fresh(Membership::of_voters((1..=members).map(NodeId)));
         let raft = Raft::new(config.clone(), recovered, Instant(0)).expect("the settings are fine");

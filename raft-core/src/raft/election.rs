@@ -1,6 +1,7 @@
 //! Elections: pre-vote, vote, and who may be elected (paper, sections 5.2 and 5.4.1; thesis, sections 4.2.3 and 9.6).
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use rand::Rng;
 
@@ -9,6 +10,11 @@ use crate::state::{RoleState, Votes};
 use crate::types::{
     Envelope, Event, HardState, Instant, Message, NodeId, StepDownReason, Term, VoteReply, VoteRequest, WakeReason,
 };
+
+/// Pre-votes that a server begins at short intervals after its start. Its links may not be up yet for the first ones.
+const QUICK_ATTEMPTS: u8 = 10;
+/// An election timeout that is meant to keep a server from standing.
+const RELUCTANT_FROM: Duration = Duration::from_mins(1);
 
 impl Raft {
     /// Begins an election timeout, as at the start of the server. A leader goes on leading.
@@ -25,11 +31,34 @@ impl Raft {
     /// that was removing itself.
     pub(super) fn start_election_timer(&mut self) {
         self.reset_election_timer();
+        self.quick_attempts = if self.may_start_quickly() { QUICK_ATTEMPTS } else { 0 };
+        self.hasten_first_election();
         let membership = self.memberships.current();
         let is_alone = self.is_voter() && membership.voters().len() == 1 && !membership.is_joint();
         if is_alone && (self.config.lease.is_none() || self.hard_state.current_term == Term(0)) {
             self.election_at = self.now;
         }
+    }
+
+    /// See [`Config::quick_start`](crate::Config::quick_start).
+    fn may_start_quickly(&self) -> bool {
+        let config = &self.config;
+        let spares_a_leader = config.pre_vote && config.check_quorum;
+        config.quick_start
+            && spares_a_leader
+            && config.lease.is_none()
+            && config.quiesce_after.is_none()
+            && config.election_timeout < RELUCTANT_FROM
+    }
+
+    /// Brings the election timer forward to one to two heartbeat intervals, if a quick attempt is left. A leader that is
+    /// alive has time to be heard before.
+    fn hasten_first_election(&mut self) {
+        let Some(left) = self.quick_attempts.checked_sub(1) else { return };
+        self.quick_attempts = left;
+        let interval = (Instant(0) + self.config.heartbeat_interval).0;
+        let wait = interval.saturating_add(self.rng.random_range(0..=interval));
+        self.election_at = self.election_at.min(Instant(self.now.0.saturating_add(wait)));
     }
 
     /// Restarts the election timer with a random timeout from `[t, 2t)` (paper, section 5.2).
@@ -54,6 +83,7 @@ impl Raft {
     pub(super) fn campaign(&mut self) {
         self.reset_election_timer();
         self.forget_leader();
+        self.hasten_first_election();
         if !self.may_stand() {
             // Ends a pre-vote or election that still goes on: a late answer must not decide it.
             self.leave_role(StepDownReason::QuorumLost);
@@ -143,6 +173,7 @@ impl Raft {
         self.durability.hard_state_changed();
         self.role = RoleState::Candidate(Votes { is_transfer: transfer, ..self.no_votes() });
         self.election_open = true;
+        self.quick_attempts = 0;
         self.reset_election_timer();
         let request = VoteRequest { last_log: self.log.last_id(), transfer };
         self.for_each_voter(|raft, peer| raft.send_gated(peer, Message::RequestVote(request)));
@@ -299,6 +330,7 @@ impl Raft {
             self.durability.hard_state_changed();
             self.role = RoleState::Follower;
             self.election_open = true;
+            self.quick_attempts = 0;
             self.reset_election_timer();
         }
         let answer = Message::RequestVoteReply(VoteReply { election: term, granted });

@@ -85,6 +85,7 @@ impl Raft {
             election_at,
             // Never set in an exploration.
             drawn_election_at: _,
+            quick_attempts: _,
             election_open,
             failed_elections,
             // Affect only timing, and who leads next.

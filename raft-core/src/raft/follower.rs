@@ -20,6 +20,7 @@ impl Raft {
             self.leave_role(StepDownReason::NewerTerm);
             self.forget_leader();
             self.leader = Some(from);
+            self.quick_attempts = 0;
             self.yielded.leads(self.now);
             self.out.events.push(Event::LeaderChanged { term: self.hard_state.current_term, leader: self.leader });
         }

@@ -62,6 +62,9 @@ pub struct Raft {
     leader_heard_at: Instant,
     /// [`Config::election_timeout`] in nanoseconds: at least 1, and small enough to be doubled without overflow.
     election_base: u64,
+    /// Short election timeouts that are left: see [`Config::quick_start`]. Zero once this server has stood, voted, or
+    /// heard a leader.
+    quick_attempts: u8,
     /// When to campaign, unless a leader is heard before.
     election_at: Instant,
     /// What `election_at` was drawn as, if [`stand_early`](Raft::stand_early) has brought it forward.
@@ -149,6 +152,7 @@ impl Raft {
             leader: None,
             leader_heard_at: now,
             election_base,
+            quick_attempts: 0,
             election_at: now,
             drawn_election_at: None,
             election_open: false,

@@ -43,6 +43,15 @@ pub struct Config {
     /// So a follower that gets its pre-vote request stands for election as soon as it misses the leader, too, and does not
     /// wait for the rest of its random timeout. This needs [`pre_vote`](Self::pre_vote). Off by default.
     pub early_election: bool,
+    /// A server that starts asks for pre-votes after one to two heartbeat intervals, up to ten times, and does not wait
+    /// for its election timeout. So a cluster that is new or was stopped soon has a leader, while one that has a leader
+    /// refuses. Off by default.
+    ///
+    /// It has no effect without [`pre_vote`](Self::pre_vote) and [`check_quorum`](Self::check_quorum), which protect that
+    /// leader; with a [`lease`](Self::lease), since nobody votes right after a start; in a group that may
+    /// [sleep](Self::quiesce_after), which the requests would wake; and with an election timeout of a minute or more,
+    /// which is taken to mean that this server should not stand.
+    pub quick_start: bool,
     /// Ask before raising the term, so that a server that cannot win does no harm (thesis, section 9.6).
     pub pre_vote: bool,
     /// A leader that hears no majority for an election timeout steps down (thesis, section 6.2). Without that, a leader
@@ -156,6 +165,7 @@ impl Config {
             commit_notification_delay: Duration::ZERO,
             batch_delay: Duration::ZERO,
             early_election: false,
+            quick_start: false,
             pre_vote: true,
             check_quorum: true,
             no_op_on_election: true,

@@ -341,6 +341,7 @@ fn config(seed: u64, dice: &mut Dice) -> Config {
         [0, 2, 50][(seed / 3 % 3) as usize] * millis(1).min(config.heartbeat_interval / 50);
     config.batch_delay = [0, 5, 60][(seed / 7 % 3) as usize] * millis(1);
     config.early_election = seed / 11 % 5 >= 2;
+    config.quick_start = seed % 7 >= 2;
     config.catch_up_bytes_per_second = [usize::MAX, 100_000, 20_000][(seed / 5 % 3) as usize];
     config.max_promotion_lag = [1000, 10, 0][(seed % 3) as usize];
     config

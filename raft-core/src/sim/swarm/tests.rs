@@ -109,6 +109,42 @@ fn the_others_hear_that_a_server_has_crashed_or_started() {
     }
 }
 
+#[test]
+fn with_a_quick_start_a_new_or_crashed_cluster_soon_has_a_leader_and_a_restart_does_not_depose_it() {
+    let mut world = calm(3, 0);
+    world.mix.config.quick_start = true;
+    world.mix.config.election_timeout = Duration::from_secs(5);
+    let heartbeat = world.mix.config.heartbeat_interval;
+    let all_follow = |world: &Calm| world.servers.iter().all(|it| it.raft().is_some_and(|it| it.commit_index().0 > 0));
+    for is_restart in [false, true] {
+        if is_restart {
+            (0..3).for_each(|i| world.crash(i));
+        }
+        let start = world.now();
+        (0..3).for_each(|i| world.start(i));
+        run_until(&mut world, |world| world.leader().is_some());
+        assert!(world.now().since(start) < 5 * heartbeat, "{:?}", world.now().since(start));
+        run_until(&mut world, all_follow);
+    }
+
+    let settled = world.now() + 5 * heartbeat;
+    run_until(&mut world, |world| world.now() > settled);
+    let leader = world.leader().unwrap();
+    let term = world.servers[leader].term();
+    let restarted = (leader + 1) % 3;
+    // The server that restarts does not hear the leader, so it uses all its attempts.
+    world.network.cut(leader, restarted);
+    world.crash(restarted);
+    let drained = world.now() + heartbeat;
+    run_until(&mut world, |world| world.now() > drained);
+    let refused = world.counts.of(Situation::PreVoteRefused);
+    world.start(restarted);
+    let later = world.now() + 30 * heartbeat;
+    run_until(&mut world, |world| world.now() > later);
+    assert!(world.counts.of(Situation::PreVoteRefused) >= refused + 10);
+    assert_eq!((world.leader(), world.servers[leader].term()), (Some(leader), term));
+}
+
 /// Copies of the first entry would hold up the second.
 #[test]
 fn a_narrow_link_carries_each_entry_once_and_causes_no_election() {

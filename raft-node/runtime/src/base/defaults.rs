@@ -36,6 +36,7 @@ pub fn suited(id: NodeId, seed: u64) -> Config {
     (config.max_append_bytes, config.max_inflight_bytes) = (APPEND_BYTES, INFLIGHT_BYTES);
     config.catch_up_bytes_per_second = CATCH_UP_RATE;
     config.early_election = true;
+    config.quick_start = true;
     config
 }
 
