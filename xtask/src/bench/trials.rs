@@ -219,7 +219,7 @@ mod tests {
 
     #[test]
     fn every_load_of_etcds_api_can_be_chosen() {
-        let only = "list,get,lone-put,watch,put,cas,watched-cas";
+        let only = "list,get,range,old-range,lone-put,watch,put,prefix-watchers,cas,watched-cas,large-put";
         let flags::Trial::EtcdApi(etcd) = received(&trial(&format!("etcd-api --quick --only {only}"))) else {
             panic!("another trial")
         };

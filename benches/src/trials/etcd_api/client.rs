@@ -60,6 +60,11 @@ impl Keys {
         self.revisions.len() as u32
     }
 
+    /// What is known now of the first `count` keys.
+    pub(super) fn first(&self, count: u32) -> Rc<Keys> {
+        Rc::new(Keys { revisions: self.revisions[..count as usize].to_vec(), pool: self.pool.clone() })
+    }
+
     fn revision(&self, number: u32) -> &Cell<i64> {
         &self.revisions[number as usize]
     }
@@ -179,7 +184,8 @@ impl Client {
             tasks.spawn_local(async move {
                 while next.get() < count {
                     let first = next.replace(next.get() + puts);
-                    let written = tokio::time::timeout(FILLED_WITHIN, client.create(first..count.min(first + puts)));
+                    let written =
+                        tokio::time::timeout(FILLED_WITHIN, client.write_batch(first..count.min(first + puts)));
                     written.await.with_context(|| client.first_error().unwrap_or_else(|| "no answer".to_owned()))??;
                 }
                 anyhow::Ok(())
@@ -191,10 +197,11 @@ impl Client {
         Ok(())
     }
 
-    /// Creates these keys in one transaction. It takes effect once, however often it has to be sent.
-    async fn create(&self, numbers: Range<u32>) -> Result<()> {
+    /// Gives these keys values like their first ones, in one transaction. It takes effect once, however often it has to
+    /// be sent.
+    async fn write_batch(&self, numbers: Range<u32>) -> Result<()> {
         let puts = numbers.clone().map(|number| put(number, self.value(FIRST_VALUE)));
-        let request = if_unchanged(numbers.start, 0, puts);
+        let request = if_unchanged(numbers.start, self.keys.revision(numbers.start).get(), puts);
         loop {
             if let Some(answer) = self.answered(self.channel().ask(grpc::TXN, &request).await).await {
                 let revision = revision_after(&answer)?;
@@ -202,6 +209,22 @@ impl Client {
                 return Ok(());
             }
         }
+    }
+
+    /// Writes the first `count` keys anew.
+    pub(super) async fn rewrite(&self, count: u32) -> Result<()> {
+        for first in (0..count).step_by(FILL.0 as usize) {
+            let written = tokio::time::timeout(FILLED_WITHIN, self.write_batch(first..count.min(first + FILL.0)));
+            written.await.context("keys are not rewritten")??;
+        }
+        Ok(())
+    }
+
+    /// A range of keys that were as in `keys` at this revision; 0: now.
+    pub(super) async fn range(&self, numbers: Range<u32>, revision: i64, keys: &Keys) -> Option<()> {
+        let request = RangeRequest { range_end: key(numbers.end), revision, ..get(numbers.start) };
+        let answer: RangeResponse = self.answered(self.channel().ask(grpc::RANGE, &request).await).await?;
+        self.checked(keys.check(numbers, &answer.kvs))
     }
 
     /// A put. Returns its revision.

@@ -29,7 +29,7 @@ use crate::scenario::Repetition;
 use crate::turns;
 
 /// Bytes on the disk for each key, in all six servers, and for what the loads write.
-const ROOM: (u64, u64) = (16_000, 4 << 30);
+const ROOM: (u64, u64) = (16_000, 8 << 30);
 /// Longest wait for the work that is left of a measurement, and for what is left of filling and restarting.
 const QUIET_WITHIN: (Duration, Duration) = (Duration::from_secs(2), Duration::from_secs(20));
 

@@ -20,6 +20,8 @@ use crate::ticker::Ticker;
 const WATCHERS: usize = 1000;
 /// The keys are split into so many ranges, and each watcher has one. So a put makes ten events.
 const RANGES: usize = 100;
+/// Watchers of prefixes under which nothing is written.
+const IDLE_WATCHERS: usize = 5000;
 
 /// The state of a round.
 struct Round {
@@ -131,6 +133,20 @@ pub(super) async fn beside(client: &Rc<Client>, load: impl Future<Output = Resul
         sleep(Duration::from_millis(10)).await;
     }
     Ok(found)
+}
+
+/// Makes a round of a `load` beside watchers that it does not concern.
+pub(super) async fn beside_idle(client: &Client, load: impl Future<Output = Result<Repetition>>) -> Result<Repetition> {
+    let watching = client.another().await?;
+    let mut streams = Vec::new();
+    for watcher in 0..IDLE_WATCHERS {
+        let [key, range_end] = ['/', '0'].map(|last| format!("/registry/idle/{watcher}{last}").into());
+        let create = WatchCreateRequest { key, range_end, ..Default::default() };
+        streams.push(timeout(ANSWERED_WITHIN, open_one(&watching, create)).await.context("a watch is not created")??);
+    }
+    let found = load.await;
+    drop(streams);
+    found
 }
 
 /// Takes an event for each revision after the one that was `reached`, until the stream fails.

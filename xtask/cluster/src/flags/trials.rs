@@ -361,7 +361,7 @@ pub struct DelayArgs {
     pub repetitions: Option<u32>,
 }
 
-/// etcd's API, in turn with etcd 3.5: lists, gets, puts, watchers, and Kubernetes' compare-and-put (10 minutes)
+/// etcd's API, in turn with etcd 3.5: lists, ranges, gets, puts, watchers, and Kubernetes' compare-and-put (over 10 minutes)
 #[derive(Debug, clap::Args)]
 pub struct EtcdApiArgs {
     #[command(flatten)]
@@ -422,16 +422,24 @@ pub enum EtcdLoad {
     List,
     /// Linearizable gets, 256 clients
     Get,
+    /// Ranges of 100 keys, 16 clients
+    Range,
+    /// The same at a revision since which each key has changed three times
+    OldRange,
     /// Puts of 256 bytes, one client
     LonePut,
     /// 1000 watchers, and puts at a fixed rate
     Watch,
     /// Puts of 256 bytes, 256 clients
     Put,
+    /// The same beside 5000 watchers of other prefixes
+    PrefixWatchers,
     /// Kubernetes' compare-and-put of 2 KiB, 256 clients
     Cas,
     /// The same, while a watcher at each node takes all events with their previous values
     WatchedCas,
+    /// Puts of 100 KiB, 16 clients
+    LargePut,
 }
 
 impl EtcdLoad {
@@ -440,11 +448,15 @@ impl EtcdLoad {
         match self {
             EtcdLoad::List => "list, pages of 500",
             EtcdLoad::Get => "get, 256 clients",
+            EtcdLoad::Range => "range of 100, 16 clients",
+            EtcdLoad::OldRange => "old range of 100, 16 clients",
             EtcdLoad::LonePut => "put, 1 client",
             EtcdLoad::Watch => "events, 1000 watchers",
             EtcdLoad::Put => "put, 256 clients",
+            EtcdLoad::PrefixWatchers => "put, beside 5000 watchers of prefixes",
             EtcdLoad::Cas => "compare-and-put, 256 clients",
             EtcdLoad::WatchedCas => "compare-and-put, watched",
+            EtcdLoad::LargePut => "put of 100 KiB, 16 clients",
         }
     }
 }
