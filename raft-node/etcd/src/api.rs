@@ -14,7 +14,7 @@ use raft_node_cluster::monitoring::{Findings, Health};
 use raft_node_cluster::repair::Repair;
 use raft_node_etcd_proto::etcdserverpb::ResponseHeader;
 use raft_node_kv::auth::{Auth, Caller, Need};
-use raft_node_kv::commands::{AuthFailure, Command, Phase, Progress, Query, Request, Txn, TxnReply};
+use raft_node_kv::commands::{AuthFailure, Command, Phase, Progress, Query, Request};
 use raft_node_kv::config::drop_in::PortOptions;
 use raft_node_kv::config::{Access, Right};
 use raft_node_kv::service::{Announcement, Done, Error, KvService};
@@ -195,23 +195,6 @@ impl Client {
         consistency: Consistency,
     ) -> impl Future<Output = Result<Done<R::Reply>, Error>> {
         self.kv_service().read(self.caller.as_ref(), query, consistency)
-    }
-
-    /// [`KvService::read_txn`] as this client.
-    pub(super) fn read_txn(
-        &self,
-        txn: Txn,
-        consistency: Consistency,
-    ) -> impl Future<Output = Result<Done<TxnReply>, Error>> {
-        self.kv_service().read_txn(self.caller.as_ref(), txn, consistency)
-    }
-
-    /// [`KvService::peek`] as this client.
-    pub(super) fn peek<R: Request<Message = Query>>(
-        &self,
-        query: R,
-    ) -> impl Future<Output = Result<Done<R::Reply>, Error>> {
-        self.kv_service().peek(self.caller.as_ref(), query)
     }
 
     /// Counts a message as buffered, or refuses it.

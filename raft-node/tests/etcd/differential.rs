@@ -2,6 +2,7 @@
 //!
 //! The differences that are meant are listed in `docs/etcd.md`. A comment marks each place that allows for one.
 
+use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
@@ -12,7 +13,7 @@ use raft_node_etcd_proto::etcdserverpb::compare::{CompareResult, CompareTarget, 
 use raft_node_etcd_proto::etcdserverpb::range_request::SortOrder;
 use raft_node_etcd_proto::etcdserverpb::request_op::Request as Op;
 use raft_node_etcd_proto::etcdserverpb::watch_request::RequestUnion;
-use raft_node_etcd_proto::etcdserverpb::{Compare, RangeRequest, TxnRequest};
+use raft_node_etcd_proto::etcdserverpb::{CompactionRequest, Compare, RangeRequest, RangeResponse, TxnRequest};
 use raft_node_etcd_proto::etcdserverpb::{DeleteRangeRequest, LeaseGrantRequest, LeaseKeepAliveRequest};
 use raft_node_etcd_proto::etcdserverpb::{LeaseLeasesRequest, LeaseRevokeRequest, LeaseTimeToLiveRequest, RequestOp};
 use raft_node_etcd_proto::etcdserverpb::{WatchCancelRequest, WatchCreateRequest, WatchProgressRequest, WatchResponse};
@@ -20,9 +21,10 @@ use raft_node_etcd_proto::mvccpb::Event;
 use raft_node_kv::commands::{self, KeyRange, Query, Range, Slice};
 use rand::Rng as _;
 use rand::rngs::StdRng;
+use rustix::process::Signal;
 use serde_json::Value;
 use tokio::time::timeout;
-use tonic::Response;
+use tonic::{Code, Response};
 
 use crate::client::{Api, Watches, comparable, next, one, outcome, put, watch_all};
 use crate::cluster::{Nodes, Oracle, PATIENCE, STEADY, eventually};
@@ -87,6 +89,89 @@ async fn counts_and_long_reading_transactions_over_many_keys_get_the_replies_of_
         assert_eq!(send(&ours, Request::Op(op.clone())).await, expected, "request {step}: {op:?}");
         revision = number(&expected["header"]["revision"]);
         assert!(revision > 0, "{expected}");
+    }
+}
+
+/// A follower is read all the time. It is frozen now and then, until it has had to take a snapshot.
+#[tokio::test]
+async fn long_reads_beside_writes_flushes_compactions_and_a_restore_get_the_replies_of_etcd() {
+    const KEYS: usize = 600;
+    // With few appends in flight, a frozen follower soon lacks entries that the leader has compacted.
+    const SETTINGS: &str = "max_inflight_appends = 4\n[storage]\nwrite_buffer_bytes = 1048576\n\
+        [snapshot]\nentries = 10\nkeep_entries = 0\nlag_bytes = 0\n";
+    let seed = seed();
+    let (oracle, nodes) = (Oracle::start(), Nodes::start_with(3, &format!("{STEADY}{SETTINGS}")).await);
+    let leader = nodes.leader(1).await;
+    let follower = leader % 3 + 1;
+    let (etcd, ours, read_at) = (oracle.api(), nodes.api(leader), nodes.api(follower));
+    for api in [&etcd, &ours] {
+        fill(api, "k", KEYS / 100, 100).await;
+    }
+    let compared = Cell::new(0);
+    let read = async {
+        let random = &mut Requests::new(seed).random;
+        loop {
+            let mut range = RangeRequest {
+                key: format!("k{:05}", random.random_range(0..KEYS / 2)).into(),
+                range_end: "l".into(),
+                limit: random.random_range(0..2) * 100,
+                serializable: true,
+                ..Default::default()
+            };
+            let reply = match read_at.range(range.clone()).await {
+                Ok(reply) => reply,
+                Err(status) if status.code() == Code::Unavailable => continue,
+                Err(status) => panic!("{status}"),
+            };
+            // etcd has each write first, and keeps all revisions.
+            range.revision = reply.header.unwrap().revision;
+            let expected = etcd.range(range.clone()).await.unwrap();
+            assert!(reply == RangeResponse { header: reply.header, ..expected.clone() }, "{range:?}");
+            match read_at.range(range.clone()).await {
+                Ok(old) => assert!(old == RangeResponse { header: old.header, ..expected }, "{range:?}"),
+                Err(status) => assert!(matches!(status.code(), Code::OutOfRange | Code::Unavailable), "{status}"),
+            }
+            compared.set(compared.get() + 1);
+        }
+    };
+    let random = &mut Requests::new(!seed).random;
+    let mut write = async || {
+        let mut revision = 0;
+        for _ in 0..15 {
+            let first = random.random_range(0..KEYS);
+            let [key, range_end] = [first + 20, first + 23].map(|number| format!("k{number:05}").into());
+            let puts = (first..first + 20).map(|number| put(&format!("k{number:05}"), vec![random.random(); 3000]));
+            let delete = Op::RequestDeleteRange(DeleteRangeRequest { key, range_end, prev_kv: false });
+            let request = txn(puts.map(Op::RequestPut).chain([delete]));
+            etcd.kv().txn(request.clone()).await.unwrap();
+            revision = ours.kv().txn(request).await.unwrap().get_ref().header.unwrap().revision;
+        }
+        ours.kv().compact(CompactionRequest { revision: revision - 2, physical: true }).await.unwrap();
+    };
+    let log_has = |id, text| nodes.cluster.log(id).unwrap().matches(text).count();
+    let disturb = async {
+        eventually("the follower restores a snapshot", async || {
+            write().await;
+            let has_restored = log_has(follower, "has taken over a snapshot") > 0;
+            if !has_restored {
+                nodes.cluster.signal(follower, Signal::STOP).unwrap();
+                let compactions = log_has(leader, "the log is compacted");
+                eventually("the leader compacts its log", async || {
+                    write().await;
+                    (log_has(leader, "the log is compacted") > compactions + 1).then_some(())
+                })
+                .await;
+                nodes.cluster.signal(follower, Signal::CONT).unwrap();
+            }
+            has_restored.then_some(())
+        })
+        .await;
+        let before = compared.get();
+        eventually("reads go on", async || (compared.get() > before + 5).then_some(())).await;
+    };
+    tokio::select! {
+        () = read => {}
+        () = disturb => {}
     }
 }
 

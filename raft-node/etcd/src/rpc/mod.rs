@@ -10,3 +10,4 @@ pub(crate) mod reply;
 pub(crate) mod request;
 
 pub(crate) mod call;
+pub(crate) mod list;

@@ -3,16 +3,11 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use futures_util::stream::{self, StreamExt as _};
-use hyper::body::Frame;
-use prost::Message as _;
-use raft_node_etcd_proto::etcdserverpb::RangeResponse;
-use raft_node_etcd_proto::mvccpb::KeyValue;
 use raft_node_kv::commands::Failure;
-use raft_node_kv::service::Error;
+use raft_node_kv::service::{Error, Memory, Size};
 use tonic::Code;
 
-use super::format::{Format, Message, PREFIX, Response, put_prefix};
+use super::format::{Format, Message, PREFIX, Response};
 use crate::api::{Client, SMALL_BYTES};
 use crate::base::blocking;
 use crate::base::blocking::LARGE_BYTES;
@@ -23,8 +18,6 @@ use crate::base::errors::{Status, status};
 pub(crate) const KEY_BYTES: usize = 192;
 /// Bytes that the names and numbers of a key take in JSON, roughly.
 const KEY_TEXT: usize = 128;
-/// Memory of the keys of a list that are encoded at a time.
-const PIECE_BYTES: usize = 256 << 10;
 
 /// Why a reply is not sent.
 #[derive(Debug, thiserror::Error)]
@@ -68,6 +61,33 @@ pub(crate) fn check_size(client: &Client, bytes: usize) -> Result<(), Unsent> {
     if bytes > limit.max(SMALL_BYTES) { Err(Unsent::TooLarge { limit }) } else { Ok(()) }
 }
 
+/// Counts the keys of a reply as buffered while they are read.
+pub(crate) struct Reservation {
+    client: Arc<Client>,
+    /// `None`: the keys are few.
+    pub(crate) charge: Option<Charge>,
+}
+
+impl Reservation {
+    pub(crate) fn new(client: Arc<Client>) -> Self {
+        Reservation { client, charge: None }
+    }
+}
+
+impl Memory for Reservation {
+    type Error = Unsent;
+
+    fn reserve(&mut self, size: Size) -> Result<(), Unsent> {
+        let bytes = size.bytes + size.keys * KEY_BYTES;
+        if self.charge.as_ref().is_none_or(|charge| charge.bytes() != bytes) {
+            check_size(&self.client, bytes)?;
+            self.charge = None;
+            self.charge = self.client.charge(bytes)?;
+        }
+        Ok(())
+    }
+}
+
 /// Bytes that count as buffered until they have been sent.
 struct Charged(Vec<u8>, #[expect(dead_code, reason = "it is dropped")] Charge);
 
@@ -78,7 +98,7 @@ impl AsRef<[u8]> for Charged {
 }
 
 /// Counts bytes that must be sent whatever the limit.
-fn forced(budget: &Arc<Budget>, bytes: Vec<u8>) -> Bytes {
+pub(super) fn forced(budget: &Arc<Budget>, bytes: Vec<u8>) -> Bytes {
     if bytes.len() <= SMALL_BYTES {
         return bytes.into();
     }
@@ -151,136 +171,5 @@ impl<T: Message> Reply for WithKeys<T> {
             Some(charge) => Bytes::from_owner(Charged(bytes, charge)),
             None => bytes.into(),
         }))
-    }
-}
-
-/// The reply to a range. A long one is encoded in pieces while the client reads, and so is never in memory twice.
-pub(crate) struct List {
-    pub(crate) response: RangeResponse,
-    /// Counts the keys, unless they are few.
-    pub(crate) charge: Option<Charge>,
-}
-
-impl Reply for List {
-    async fn into_response(self, client: &Client, format: Format) -> Result<Response, Unsent> {
-        let List { response, mut charge } = self;
-        let Some(long) = charge.take_if(|charge| charge.bytes() > PIECE_BYTES) else {
-            drop(charge);
-            return response.into_response(client, format).await;
-        };
-        let budget = client.buffered.clone();
-        let pieces =
-            blocking::run(response.kvs.len() * KEY_BYTES > LARGE_BYTES, move || Pieces::new(format, response, long));
-        let frames = stream::iter(Box::pin(pieces).await?).then(move |piece| {
-            let frame = Frame::data(forced(&budget, piece));
-            // A client that reads quickly must not keep the thread.
-            async {
-                tokio::task::yield_now().await;
-                frame
-            }
-        });
-        Ok(format.respond(frames.chain(stream::iter(format.end(&Status::new(Code::Ok, ""))))))
-    }
-}
-
-/// The parts of an encoded list. The keys of each are freed when it is made.
-struct Pieces {
-    format: Format,
-    /// What comes before the next key, and after the last.
-    before: Vec<u8>,
-    after: Option<Vec<u8>>,
-    keys: std::vec::IntoIter<KeyValue>,
-    charge: Charge,
-}
-
-impl Pieces {
-    fn new(format: Format, response: RangeResponse, charge: Charge) -> Self {
-        let length = response.encoded_len();
-        let RangeResponse { header, kvs, more, count } = response;
-        let head = RangeResponse { header, ..RangeResponse::default() };
-        let tail = RangeResponse { more, count, ..RangeResponse::default() };
-        let mut before = Vec::new();
-        let after = match format {
-            // Messages that follow each other are read as one.
-            Format::Grpc => {
-                put_prefix(&mut before, length);
-                before.extend(head.encode_to_vec());
-                tail.encode_to_vec()
-            }
-            // The keys take the place of an empty one.
-            Format::Json => {
-                let outline = RangeResponse { header, kvs: vec![KeyValue::default()], more, count };
-                let outline = serde_json::to_string(&outline).unwrap_or_default();
-                let (head, tail) = outline.rsplit_once("{}").unwrap_or_default();
-                before.extend(head.as_bytes());
-                tail.into()
-            }
-        };
-        Pieces { format, before, after: Some(after), keys: kvs.into_iter(), charge }
-    }
-}
-
-impl Iterator for Pieces {
-    type Item = Vec<u8>;
-
-    fn next(&mut self) -> Option<Vec<u8>> {
-        self.after.as_ref()?;
-        let mut kvs = Vec::new();
-        let mut freed = 0;
-        while freed + kvs.len() * KEY_BYTES < PIECE_BYTES
-            && let Some(item) = self.keys.next()
-        {
-            freed += item.key.len() + item.value.len();
-            kvs.push(item);
-        }
-        let mut piece = std::mem::take(&mut self.before);
-        // Neither encoding can fail: a vector grows, and a key has no enum.
-        match self.format {
-            Format::Grpc => {
-                let keys = RangeResponse { kvs, ..RangeResponse::default() };
-                piece.reserve_exact(keys.encoded_len());
-                let _ = keys.encode(&mut piece);
-            }
-            Format::Json => {
-                for item in kvs {
-                    piece.append(&mut self.before);
-                    let _ = serde_json::to_writer(&mut piece, &item);
-                    self.before.push(b',');
-                }
-            }
-        }
-        if self.keys.as_slice().is_empty() {
-            piece.extend(self.after.take()?);
-        }
-        self.charge.release(freed);
-        Some(piece)
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use raft_node_etcd_proto::etcdserverpb::ResponseHeader;
-
-    use super::*;
-
-    #[test]
-    fn the_pieces_of_a_list_add_up_to_its_encoding_and_count_until_they_are_made() {
-        let item = |version| KeyValue { key: "k".into(), value: vec![7; 50_000].into(), version, ..Default::default() };
-        for (format, keys, more) in
-            [(Format::Grpc, 1, false), (Format::Grpc, 20, true), (Format::Json, 6, false), (Format::Json, 20, true)]
-        {
-            let header = Some(ResponseHeader { revision: 9, ..Default::default() });
-            let response = RangeResponse { header, kvs: (0..keys).map(item).collect(), more, count: keys };
-            let whole = format.encode(&response, response.encoded_len());
-            let budget = Budget::new(usize::MAX);
-            let mut pieces = Pieces::new(format, response, budget.force(keys as usize * 50_001));
-            let mut joined = Vec::new();
-            while let Some(piece) = pieces.next() {
-                assert!(piece.len() < 2 * PIECE_BYTES);
-                assert_eq!(budget.used(), pieces.keys.len() * 50_001);
-                joined.extend(piece);
-            }
-            assert!(joined == whole, "{format:?}, {keys}");
-        }
     }
 }

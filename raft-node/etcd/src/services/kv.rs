@@ -8,22 +8,17 @@ use raft_node_api::Consistency;
 use raft_node_etcd_proto::etcdserverpb as pb;
 use raft_node_etcd_proto::etcdserverpb::response_op::Response;
 use raft_node_kv::auth::Caller;
-use raft_node_kv::commands::{
-    Command, Failure, KeyRange, KeyValue, OpReply, Range, RangeReply, Reading, Request, Slice, Txn, TxnReply, request,
-};
+use raft_node_kv::commands::{Command, Failure, KeyRange, OpReply, Range, Reading, Request, Txn, TxnReply, request};
 use raft_node_kv::config::Right;
-use raft_node_kv::service::{Done, Error};
+use raft_node_kv::service::{self, Error, Listed, Uncounted};
 use tonic::Code;
 
 use crate::api::{Client, SMALL_BYTES};
-use crate::base::blocking::LARGE_BYTES;
-use crate::base::budget::Charge;
+use crate::base::convert;
 use crate::base::errors::{Status, status};
-use crate::base::{blocking, convert};
-use crate::rpc::reply::{KEY_BYTES, List, Unsent, WithKeys, check_size};
+use crate::rpc::list::{Encoded, List};
+use crate::rpc::reply::{Reservation, Unsent, WithKeys};
 
-/// Attempts to read a range whose revision is removed while it is read.
-const ATTEMPTS: usize = 3;
 /// How long a physical compaction waits for the watchers that keep up.
 const WATCHERS_WITHIN: Duration = Duration::from_secs(1);
 
@@ -36,102 +31,49 @@ pub(crate) async fn range(client: Arc<Client>, request: pb::RangeRequest) -> Res
         return Err(Failure::EmptyKey.into());
     }
     let consistency = consistency(request.serializable);
-    let (read, charge) = read_counted(&client, &convert::range(request)?, consistency).await?;
-    Ok(List { response: convert::range_response(client.header_of(&read), read.value), charge })
+    let range = convert::range(request)?;
+    if !range.keys.is_one() {
+        // Boxed, since gets are more frequent and need less.
+        return Ok(Box::pin(list(&client, range, consistency)).await?);
+    }
+    let mut reading = Reading::new(range.clone());
+    let done = client.read(request::Slice { range, continues: false }, consistency).await?;
+    let header = client.header_of(&done);
+    reading.add(done.value);
+    Ok(List { response: convert::range_response(header, reading.finish()), encoded: Encoded::default(), charge: None })
 }
 
-/// Reads a few keys, which do not count as buffered afterwards.
-pub(crate) async fn read(client: &Client, range: &Range, consistency: Consistency) -> Result<Done<RangeReply>, Error> {
-    match read_counted(client, range, consistency).await {
-        Ok((read, _)) => Ok(read),
-        Err(Unsent::TooLarge { .. }) => Err(Failure::ReplyTooLarge.into()),
-        Err(Unsent::Failed(error)) => Err(error),
+async fn list(client: &Arc<Client>, range: Range, consistency: Consistency) -> Result<List, Unsent> {
+    let keys = range.keys.clone();
+    let is_page = range.is_page() && !range.has_filter() && keys.end.len() <= SMALL_BYTES;
+    let known = if is_page { known_count(client, &keys, range.revision).await } else { None };
+    let memory = Reservation::new(client.clone());
+    let list = service::List { range, wants_count: known.is_none(), sink: Encoded::default(), memory };
+    let done = client.kv_service().list(client.caller.as_ref(), list, consistency).await?;
+    let header = client.header_of(&done);
+    let Listed { sink: encoded, memory, revision, more, count } = done.value;
+    let count = known.unwrap_or(count);
+    if is_page && more {
+        let rest = (keys.after(&encoded.last_key).start, count - encoded.keys);
+        client.api.counts.insert((revision, Bytes::copy_from_slice(&keys.end)), rest);
     }
-}
-
-/// Keys, and the charge for their memory unless it is small.
-type Counted = (Done<RangeReply>, Option<Charge>);
-
-/// Reads a range at one revision, in slices between which writes go on.
-async fn read_counted(client: &Client, range: &Range, consistency: Consistency) -> Result<Counted, Unsent> {
-    let mut attempts = 1;
-    loop {
-        match read_once(client, range, consistency).await {
-            Err(Unsent::Failed(Error::Refused(Failure::Compacted))) if range.revision <= 0 && attempts < ATTEMPTS => {
-                attempts += 1;
-            }
-            outcome => return outcome,
-        }
-    }
-}
-
-/// A [`Reading`] that counts as buffered.
-struct CountedReading {
-    reading: Reading,
-    /// Keys that it has, and that it keeps at most.
-    keys: usize,
-    max_keys: usize,
-    charge: Option<Charge>,
-}
-
-impl CountedReading {
-    fn new(range: &Range) -> Self {
-        let max_keys = usize::try_from(range.limit).ok().filter(|limit| *limit > 0).unwrap_or(usize::MAX);
-        CountedReading { reading: Reading::new(range.clone()), keys: 0, max_keys, charge: None }
-    }
-
-    fn add(&mut self, client: &Client, slice: Slice) -> Result<(), Unsent> {
-        let slice_bytes: usize = slice.items.iter().map(KeyValue::bytes).sum();
-        self.keys = self.max_keys.min(self.keys + slice.items.len());
-        self.reading.add(slice);
-        let bytes = self.reading.bytes() + self.keys * (KEY_BYTES - KeyValue::OVERHEAD);
-        check_size(client, bytes)?;
-        // The next slice is in memory before it arrives here, and is probably like this one.
-        let has_more = self.reading.rest().is_some() && !self.reading.is_full();
-        let with_next = if has_more { bytes + slice_bytes } else { bytes };
-        self.charge = None;
-        self.charge = client.charge(with_next.min(client.buffered.limit()))?;
-        Ok(())
-    }
-}
-
-async fn read_once(client: &Client, range: &Range, consistency: Consistency) -> Result<Counted, Unsent> {
-    let first = request::Slice { range: range.clone(), continues: false };
-    let Done { revision, term, value: slice } = client.read(first, consistency).await?;
-    let (counts, at) = (&client.api.counts, slice.revision);
-    let is_page =
-        range.limit > 0 && range.is_in_key_order() && !range.has_filter() && range.keys.end.len() <= SMALL_BYTES;
-    let mut list = CountedReading::new(range);
-    list.add(client, slice)?;
-    let known =
-        if is_page && list.reading.rest().is_some() { known_count(client, &range.keys, at).await? } else { None };
-    while let Some(rest) = list.reading.rest().filter(|_| known.is_none() || !list.reading.is_full()) {
-        let next = request::Slice { range: rest.clone(), continues: true };
-        list.add(client, client.peek(next).await?.value)?;
-    }
-    let CountedReading { reading, charge, .. } = list;
-    let sorts_much = !range.is_in_key_order() && reading.bytes() > LARGE_BYTES;
-    let (mut value, charge) = blocking::run(sorts_much, move || (reading.finish(), charge)).await?;
-    value.count = known.unwrap_or(value.count);
-    if let Some(last) = value.items.last().filter(|_| is_page && value.more) {
-        let rest = (range.keys.after(&last.key).start, value.count - value.items.len() as u64);
-        counts.insert((at, Bytes::copy_from_slice(&range.keys.end)), rest);
-    }
-    Ok((Done { revision, term, value }, charge))
+    let response = pb::RangeResponse { header, kvs: Vec::new(), more, count: count.cast_signed() };
+    Ok(List { response, encoded, charge: memory.charge })
 }
 
 /// The number of keys in a range, if this node has served an earlier page of the list. Other nodes may have served those
 /// in between. These may be another user's, so the node counts them on its own behalf.
-async fn known_count(client: &Client, keys: &KeyRange, revision: i64) -> Result<Option<u64>, Error> {
+async fn known_count(client: &Client, keys: &KeyRange, revision: i64) -> Option<u64> {
     let known = client.api.counts.get(&(revision, keys.end.clone()));
-    let Some((start, count)) = known.filter(|(start, _)| *start <= keys.start) else { return Ok(None) };
-    let between = KeyRange { start, end: keys.start.clone() };
-    let mut reading = Reading::new(Range { revision, count_only: true, ..Range::of(between) });
-    while let Some(range) = reading.rest().filter(|rest| !rest.keys.is_empty()).cloned() {
-        reading
-            .add(client.kv_service().peek(Some(&Caller::Node), request::Slice { range, continues: true }).await?.value);
+    let (start, count) = known.filter(|(start, _)| *start <= keys.start && !keys.is_empty())?;
+    if start == keys.start {
+        return Some(count);
     }
-    Ok(Some(count - reading.finish().count))
+    let range = Range { revision, count_only: true, ..Range::of(KeyRange { start, end: keys.start.clone() }) };
+    let between = service::List { range, wants_count: true, sink: Vec::new(), memory: Uncounted };
+    // If this read fails, the client's own read tells why.
+    let between = client.kv_service().list(Some(&Caller::Node), between, Consistency::Stale).await.ok()?;
+    count.checked_sub(between.value.count)
 }
 
 /// Carries out a command with one operation, and returns the response to that.
@@ -189,10 +131,14 @@ pub(crate) async fn txn(client: Arc<Client>, request: pb::TxnRequest) -> Result<
         client.may(Right::Write)?;
     }
     txn.check_limits(client.api.max_txn_ops)?;
-    let outcome =
-        if may_write { client.write(txn).await } else { client.read_txn(txn, consistency(is_serializable)).await };
+    let outcome = if may_write {
+        client.write(txn).await.map_err(Unsent::from)
+    } else {
+        let memory = Reservation::new(client.clone());
+        client.kv_service().read_txn(client.caller.as_ref(), txn, consistency(is_serializable), memory).await
+    };
     let done = outcome.map_err(|error| match error {
-        Error::Refused(failure @ Failure::TooManyOperations) => {
+        Unsent::Failed(Error::Refused(failure @ Failure::TooManyOperations)) => {
             status(Code::InvalidArgument, format!("{failure}: `etcd.max_txn_ops` needs `raft-node upgrade finish`"))
         }
         error => error.into(),

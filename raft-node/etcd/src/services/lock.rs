@@ -13,11 +13,10 @@ use raft_node_kv::commands::{
     Compare, Failure, Field, KeyRange, KeyValue, Op, Put, Range, Relation, Txn, TxnReply, new_lease_id, request,
 };
 use raft_node_kv::service::queue::{Place, Turn};
-use raft_node_kv::service::{Done, Error, queue};
+use raft_node_kv::service::{Done, Error, List, Uncounted, queue};
 use tokio::sync::oneshot;
 use tonic::Code;
 
-use super::kv;
 use crate::api::{Client, Messages};
 use crate::base::convert::key_value;
 use crate::base::errors::Status;
@@ -63,7 +62,8 @@ async fn wait(client: &Client, name: &[u8], place: &Place, has_waited: &mut bool
     let own_key = KeyRange::one(place.0.key.clone());
     let needs = [Need::Keys(Access::Read, queue::keys(name)), Need::Keys(Access::Write, own_key)];
     loop {
-        let seen = client.read_txn(place.look(name), Linearizable).await?;
+        let seen =
+            client.kv_service().read_txn(client.caller.as_ref(), place.look(name), Linearizable, Uncounted).await?;
         client.check(&client.kv_service().auth(), &needs)?;
         let before = match Place::turn(&seen.value) {
             Turn::First => return Ok((client.header_of(&seen), place.0.clone())),
@@ -146,9 +146,11 @@ async fn first(
     revision: i64,
     consistency: Consistency,
 ) -> Result<Done<Option<KeyValue>>, Error> {
+    let range = Range { revision, ..queue::first(name) };
+    let list = List { range, wants_count: false, sink: Vec::new(), memory: Uncounted };
     let Done { revision, term, mut value } =
-        kv::read(client, &Range { revision, ..queue::first(name) }, consistency).await?;
-    Ok(Done { revision, term, value: value.items.pop() })
+        client.kv_service().list(client.caller.as_ref(), list, consistency).await?;
+    Ok(Done { revision, term, value: value.sink.pop() })
 }
 
 pub(crate) async fn leader(

@@ -8,9 +8,9 @@ use raft_node_api::Consistency::Linearizable;
 use raft_node_etcd_proto::etcdserverpb::alarm_request::AlarmAction;
 use raft_node_etcd_proto::etcdserverpb::{self as pb, AlarmType};
 use raft_node_kv::auth::Need;
-use raft_node_kv::commands::{Alarm, KeyRange, Range, State, request};
+use raft_node_kv::commands::{Alarm, KeyRange, KeyValue, Range, State, request};
 use raft_node_kv::config::Right;
-use raft_node_kv::service::{Done, Error};
+use raft_node_kv::service::{Done, Error, List, Sink, Uncounted};
 use tonic::Code;
 
 use super::backup;
@@ -91,21 +91,27 @@ pub(crate) async fn hash(client: Arc<Client>, _: pb::HashRequest) -> Result<pb::
     Ok(pb::HashResponse { header, hash })
 }
 
+/// The checksum of the keys that it has been given.
+struct Hash(u32);
+
+impl Sink for Hash {
+    fn push(&mut self, item: KeyValue, value: &[u8]) {
+        self.0 = item.checksum_with(value, self.0);
+    }
+}
+
 /// A checksum of all keys at one revision.
 pub(crate) async fn hash_kv(client: Arc<Client>, request: pb::HashKvRequest) -> Result<pb::HashKvResponse, Status> {
     let kv_service = client.kv_service();
-    let mut range = Range { revision: request.revision, ..Range::of(KeyRange::ALL) };
-    let first = client.read(request::Slice { range: range.clone(), continues: false }, Linearizable).await?;
-    let (header, compact_revision) = (client.header_of(&first), kv_service.progress().compacted);
-    let (mut slice, mut hash) = (first.value, 0);
-    loop {
-        hash = slice.items.iter().fold(hash, |hash, item| item.checksum(hash));
-        let Some(next) = slice.next else {
-            return Ok(pb::HashKvResponse { header, hash, compact_revision, hash_revision: slice.revision });
-        };
-        (range.keys.start, range.revision) = (next, slice.revision);
-        slice = client.peek(request::Slice { range: range.clone(), continues: true }).await?.value;
-    }
+    let range = Range { revision: request.revision, ..Range::of(KeyRange::ALL) };
+    let list = List { range, wants_count: false, sink: Hash(0), memory: Uncounted };
+    let done = kv_service.list(client.caller.as_ref(), list, Linearizable).await?;
+    Ok(pb::HashKvResponse {
+        header: client.header_of(&done),
+        hash: done.value.sink.0,
+        compact_revision: kv_service.progress().compacted,
+        hash_revision: done.value.revision,
+    })
 }
 
 pub(crate) async fn move_leader(

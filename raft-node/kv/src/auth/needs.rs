@@ -127,8 +127,7 @@ pub fn needs_of_query(query: &[u8]) -> Vec<Need> {
             Query::Slice { range: commands::Range { keys, .. }, .. } | Query::Changes { keys, .. } => {
                 needs.push(Need::Keys(Access::Read, keys));
             }
-            Query::TxnSlice(range) => needs.push(Need::Keys(Access::Read, range.keys)),
-            Query::Txn(txn) => add_txn(&mut needs, &txn),
+            Query::Txn(txn) | Query::ShortTxn(txn) | Query::View { txn, .. } => add_txn(&mut needs, &txn),
             Query::Lease { lease, with_keys: true } => needs.push(Need::Lease(Access::Read, lease)),
             Query::Lease { with_keys: false, .. } => needs.push(Need::User),
             Query::Leases => needs.push(Need::AllLeases),

@@ -41,6 +41,7 @@ impl Backend {
     /// Begins to write out the active buffer as the state after the entry `applied`, together with the `sessions` that
     /// have changed. No other flush may be under way.
     pub(crate) fn begin_flush(&mut self, applied: LogId, sessions: Vec<(u64, Option<Vec<u8>>)>) {
+        self.views.outdate();
         self.ahead = 0.0;
         self.active.set_sessions(sessions);
         let next = self.active.next();

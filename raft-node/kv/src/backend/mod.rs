@@ -9,11 +9,13 @@ mod lookup;
 mod record;
 mod restore;
 pub(super) mod snapshot;
+mod source;
 mod staging;
 mod tag;
 #[cfg(test)]
 mod testing;
 mod values;
+mod view;
 mod walk;
 
 use std::path::{Path, PathBuf};
@@ -26,9 +28,13 @@ use raft_storage::{Pace, head_start};
 pub(super) use record::{Record, Value};
 use rocksdb::{DB, Direction, IteratorMode, Range, ReadOptions};
 use smallvec::SmallVec;
+pub(super) use source::Source;
 pub(super) use staging::{Content, Staging, Validators};
 pub(super) use tag::{CLUSTER_ID_KEY, MEMBERS_KEY, STATE_KEY, Tag};
-pub(super) use walk::{Bounds, Visited, deleted_keys_passed};
+pub(super) use values::Place;
+use view::Views;
+pub(super) use view::{Excerpt, Layers, View};
+pub(super) use walk::{Bounds, Replaced, Visited, deleted_keys_passed};
 
 use crate::base::error::KvError;
 use crate::base::identity::KvIdentity;
@@ -47,6 +53,8 @@ use crate::db::{files, open};
 ///
 /// A key's newest change is in `active`, else in `flushing`, else in the database, some of which `recent` caches.
 pub(super) struct Backend {
+    /// Is dropped first, and waits until no view has the database.
+    views: Views,
     db: Arc<DB>,
     dir: PathBuf,
     identity: KvIdentity,
@@ -96,6 +104,7 @@ impl Backend {
         let flusher = Flusher::start(db.clone(), dir.to_owned(), options, monitor.clone()).map_err(no_thread)?;
         let collector = Collector::start(db.clone(), options, monitor.clone()).map_err(no_thread)?;
         let mut backend = Backend {
+            views: Views::new(),
             db,
             dir: dir.to_owned(),
             identity: identity.clone(),
@@ -217,17 +226,22 @@ impl Backend {
 
     /// Fails the store, because what it holds makes no sense.
     pub(super) fn damaged(&self, what: &str) -> KvError {
-        self.monitor.fail(KvError::Damaged { dir: self.dir.clone(), what: what.to_owned() })
+        self.monitor.damaged(what)
     }
 
     /// The database's key for one under a tag.
     fn stored_key(&self, tag: u8, key: &[u8]) -> SmallVec<[u8; 128]> {
-        let mut stored = SmallVec::from_slice(&group_key(self.space, tag));
-        stored.extend_from_slice(key);
-        stored
+        stored_key(self.space, tag, key)
     }
 
     fn database(&self, doing: &'static str, source: rocksdb::Error) -> KvError {
         self.monitor.database(doing, source)
     }
+}
+
+/// The database's key for one under a tag in this space.
+fn stored_key(space: GroupId, tag: u8, key: &[u8]) -> SmallVec<[u8; 128]> {
+    let mut stored = SmallVec::from_slice(&group_key(space, tag));
+    stored.extend_from_slice(key);
+    stored
 }

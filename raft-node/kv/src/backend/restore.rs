@@ -23,6 +23,7 @@ impl Backend {
     /// [`clear_after_restore`](Self::clear_after_restore).
     pub(crate) fn restore(&mut self, meta: &SnapshotMeta, (space, files): Content) -> Result<(), KvError> {
         self.finish_flush()?;
+        self.views.outdate();
         files.ingest_anywhere(&self.db).map_err(|error| error.of_store(&self.dir, "restoring"))?;
         self.switch(space, meta)?;
         // From here on the new state counts, and nothing of the old one must be written any more.

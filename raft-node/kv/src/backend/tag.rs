@@ -3,6 +3,7 @@
 use super::lookup::is_out_of_reach;
 use super::{Backend, Reach};
 use crate::base::error::KvError;
+use crate::buffer::records::Change;
 use crate::db::layout::{BY_KEY, CHANGE, LEASED, META, VALUE};
 
 /// A sorted map of its own, which is flushed, cut and restored together with the user's keys. The
@@ -52,11 +53,10 @@ impl Backend {
         reach: Reach,
         found: impl FnOnce(Option<&[u8]>) -> T,
     ) -> Result<Option<T>, KvError> {
-        let tag = tag.byte();
-        if let Some(change) = self.active.tagged.get(tag, key).or_else(|| self.flushing.as_ref()?.tagged.get(tag, key))
-        {
+        if let Some(change) = self.buffered(tag, key) {
             return Ok(Some(found(change)));
         }
+        let tag = tag.byte();
         let stored = match reach {
             Reach::Disk => self.db.get_pinned(self.stored_key(tag, key)),
             Reach::Memory => self.db.get_pinned_opt(self.stored_key(tag, key), &self.at_hand),
@@ -66,6 +66,11 @@ impl Backend {
             Err(error) if reach == Reach::Memory && is_out_of_reach(&error) => Ok(None),
             Err(error) => Err(self.database("reading a key", error)),
         }
+    }
+
+    /// The newest change of a key under a tag, if it is in one of the buffers.
+    pub(super) fn buffered(&self, tag: Tag, key: &[u8]) -> Option<Change<'_>> {
+        self.active.tagged.get(tag.byte(), key).or_else(|| self.flushing.as_ref()?.tagged.get(tag.byte(), key))
     }
 
     /// Sets a key under a tag, or deletes it.

@@ -4,11 +4,13 @@ use std::cell::Cell;
 use std::cmp::Ordering;
 use std::ops::ControlFlow;
 
+use raft_core::GroupId;
 use rocksdb::perf::{PerfContext, PerfMetric};
-use rocksdb::{DBRawIterator, ReadOptions};
+use rocksdb::{DB, DBRawIterator, ReadOptions};
 
-use super::{Backend, Reach, Tag};
+use super::{Backend, Reach, Tag, stored_key};
 use crate::base::error::KvError;
+use crate::base::monitor::KvMonitor;
 use crate::buffer::{Changed, newest};
 use crate::db::layout::{DATA, PREFIX, group_key};
 
@@ -47,6 +49,36 @@ impl Cursor for DBRawIterator<'_> {
     fn advance(&mut self) {
         self.next();
     }
+}
+
+/// `None` leaves the database out.
+impl<C: Cursor> Cursor for Option<C> {
+    fn item(&self) -> Option<(&[u8], &[u8])> {
+        self.as_ref()?.item()
+    }
+
+    fn status(&self) -> Result<(), rocksdb::Error> {
+        self.as_ref().map_or(Ok(()), C::status)
+    }
+
+    fn advance(&mut self) {
+        if let Some(cursor) = self {
+            cursor.advance();
+        }
+    }
+}
+
+/// The database's key before which a walk under a tag ends.
+pub(super) fn stored_end(space: GroupId, tag: u8, end: Option<&[u8]>) -> Vec<u8> {
+    end.map_or_else(|| group_key(space, tag + 1).to_vec(), |end| stored_key(space, tag, end).to_vec())
+}
+
+/// An iterator that ends where its walk does. Otherwise the search for one more key would go through all deleted keys
+/// behind the end.
+pub(super) fn iterator_before(db: &DB, end: Vec<u8>) -> DBRawIterator<'_> {
+    let mut options = ReadOptions::default();
+    options.set_iterate_upper_bound(end);
+    db.raw_iterator_opt(options)
 }
 
 /// Shows `visit` each key and its stored value, in order and without a copy, until it breaks off; returns what it said
@@ -94,12 +126,29 @@ pub(crate) type Bounds<'a> = (&'a [u8], Option<&'a [u8]>);
 /// What a visitor of a walk returns.
 pub(crate) type Visited<B> = Result<ControlFlow<B>, KvError>;
 
+/// A key, and the record that it had at an earlier revision.
+pub(crate) type Replaced = (Vec<u8>, Option<Vec<u8>>);
+
+/// A [walk] whose visitor may fail. An error of the database fails the store.
+pub(super) fn walk_merged<'a, B>(
+    monitor: &KvMonitor,
+    changes: impl Iterator<Item = Changed<'a>>,
+    stored: &mut impl Cursor,
+    mut visit: impl FnMut(&[u8], &[u8]) -> Visited<B>,
+) -> Result<Option<B>, KvError> {
+    let ended = walk(changes, stored, |key, value| match visit(key, value) {
+        Ok(flow) => flow.map_break(Ok),
+        Err(error) => ControlFlow::Break(Err(error)),
+    });
+    ended.map_err(|error| monitor.database("scanning", error))?.transpose()
+}
+
 impl Backend {
     /// [Walks](walk) the user's keys. The records in `past`, which is in order, count in place of the present ones.
     pub(crate) fn walk_keys<B>(
         &self,
         (start, end): Bounds<'_>,
-        past: &[(Vec<u8>, Option<Vec<u8>>)],
+        past: &[Replaced],
         visit: impl FnMut(&[u8], &[u8]) -> Visited<B>,
     ) -> Result<Option<B>, KvError> {
         let older = self.flushing.iter().flat_map(|buffer| buffer.range(start, end));
@@ -115,7 +164,7 @@ impl Backend {
         visit: impl FnMut(&[u8], &[u8]) -> Visited<B>,
     ) -> Result<Option<B>, KvError> {
         let older = self.flushing.iter().flat_map(|buffer| buffer.range(start, end));
-        self.walk_merged(newest(self.active.range(start, end), older), stored, visit)
+        walk_merged(&self.monitor, newest(self.active.range(start, end), older), stored, visit)
     }
 
     /// [Walks](walk) one of history's tags. With [`Reach::Memory`] it leaves out the database.
@@ -127,8 +176,7 @@ impl Backend {
         mut visit: impl FnMut(&[u8], &[u8]) -> Visited<B>,
     ) -> Result<Option<B>, KvError> {
         let tag = tag.byte();
-        let older = self.flushing.iter().flat_map(|buffer| buffer.tagged.range(tag, start, end));
-        let changes = newest(self.active.tagged.range(tag, start, end), older);
+        let changes = self.tagged_changes(tag, (start, end));
         if reach == Reach::Disk {
             return self.walk_stored(tag, (start, end), changes, visit);
         }
@@ -140,6 +188,31 @@ impl Backend {
         Ok(None)
     }
 
+    /// See [`Source::walk_index`](super::Source::walk_index).
+    pub(super) fn walk_index(
+        &self,
+        (start, end): Bounds<'_>,
+        reach: Reach,
+        mut visit: impl FnMut(&[u8], &[u8]) -> Visited<Option<Vec<u8>>>,
+    ) -> Result<(), KvError> {
+        let tag = Tag::ByKey.byte();
+        let mut stored = (reach == Reach::Disk).then(|| iterator_before(&self.db, stored_end(self.space, tag, end)));
+        let mut from = Some(start.to_vec());
+        while let Some(start) = from {
+            if let Some(stored) = &mut stored {
+                stored.seek(self.stored_key(tag, &start));
+            }
+            let changes = self.tagged_changes(tag, (&start, end));
+            from = walk_merged(&self.monitor, changes, &mut stored, &mut visit)?.flatten();
+        }
+        Ok(())
+    }
+
+    fn tagged_changes<'a>(&'a self, tag: u8, (start, end): Bounds<'a>) -> impl Iterator<Item = Changed<'a>> {
+        let older = self.flushing.iter().flat_map(move |buffer| buffer.tagged.range(tag, start, end));
+        newest(self.active.tagged.range(tag, start, end), older)
+    }
+
     fn walk_stored<'a, B>(
         &self,
         tag: u8,
@@ -147,26 +220,8 @@ impl Backend {
         changes: impl Iterator<Item = Changed<'a>>,
         visit: impl FnMut(&[u8], &[u8]) -> Visited<B>,
     ) -> Result<Option<B>, KvError> {
-        let stored_key = |key: &[u8]| [&group_key(self.space, tag), key].concat();
-        // Each source ends where the walk does. Otherwise the search for one more key would go through all deleted keys
-        // behind the end.
-        let mut options = ReadOptions::default();
-        options.set_iterate_upper_bound(end.map_or_else(|| group_key(self.space, tag + 1).to_vec(), stored_key));
-        let mut stored = self.db.raw_iterator_opt(options);
-        stored.seek(stored_key(start));
-        self.walk_merged(changes, &mut stored, visit)
-    }
-
-    fn walk_merged<'a, B>(
-        &self,
-        changes: impl Iterator<Item = Changed<'a>>,
-        stored: &mut impl Cursor,
-        mut visit: impl FnMut(&[u8], &[u8]) -> Visited<B>,
-    ) -> Result<Option<B>, KvError> {
-        let ended = walk(changes, stored, |key, value| match visit(key, value) {
-            Ok(flow) => flow.map_break(Ok),
-            Err(error) => ControlFlow::Break(Err(error)),
-        });
-        ended.map_err(|error| self.database("scanning", error))?.transpose()
+        let mut stored = iterator_before(&self.db, stored_end(self.space, tag, end));
+        stored.seek(self.stored_key(tag, start));
+        walk_merged(&self.monitor, changes, &mut stored, visit)
     }
 }

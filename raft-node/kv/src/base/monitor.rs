@@ -12,6 +12,7 @@ use tokio::sync::{SetOnce, watch};
 
 use super::error::KvError;
 use super::feed::Feed;
+use super::readers::Readers;
 use crate::auth::{Auth, Tokens};
 use crate::commands::{Leases, Progress};
 
@@ -40,6 +41,7 @@ struct Shared {
     feed: AssertUnwindSafe<Mutex<Feed>>,
     auth: AssertUnwindSafe<watch::Sender<Arc<Auth>>>,
     tokens: AssertUnwindSafe<Tokens>,
+    readers: AssertUnwindSafe<Readers>,
     batches: Arc<Durations>,
     operations: Operations,
 }
@@ -136,6 +138,10 @@ impl KvMonitor {
     #[doc(hidden)]
     pub fn feed(&self) -> MutexGuard<'_, Feed> {
         self.0.feed.lock()
+    }
+
+    pub(crate) fn readers(&self) -> &Readers {
+        &self.0.readers
     }
 
     /// The users and roles that the store has applied.
@@ -239,6 +245,11 @@ impl KvMonitor {
         // The first failure stays.
         let _ = self.0.failure.set((why.to_owned(), error.is_damage()));
         error
+    }
+
+    /// Fails the store, because what it holds makes no sense.
+    pub(crate) fn damaged(&self, what: &str) -> KvError {
+        self.fail(KvError::Damaged { dir: self.0.dir.clone(), what: what.to_owned() })
     }
 
     /// [`fail`](Self::fail) for an error of the database.

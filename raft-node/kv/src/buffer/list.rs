@@ -1,36 +1,62 @@
 //! Keys that are set only once, with their values: appended to large blocks, and sorted only when somebody needs that.
 
 use std::collections::BTreeMap;
-use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::{Arc, OnceLock};
 
 use super::key::Key;
 
-/// Size of a block, in bytes.
+/// Size of a block, in bytes. A larger entry has a block to itself.
 const BLOCK: usize = 64 << 10;
-/// An entry of more bytes than this has a block to itself. So less than a sixteenth of a shared one stays unused.
-const LARGE: usize = BLOCK / 16;
 
-/// Where a key and its value are.
+/// Where a key and its value are in their block.
 #[derive(Clone, Copy, Debug)]
 struct Entry {
-    block: u32,
-    offset: u16,
+    offset: u32,
     key_length: u16,
     value_length: u32,
 }
 
-/// Invariant: `order`, once it is there, holds all entries. No block grows beyond the capacity that it was made with.
-#[derive(Debug, Default)]
-pub(super) struct List {
-    blocks: Vec<Vec<u8>>,
-    /// The block to which small entries are added.
-    shared: Option<usize>,
+/// Entries that were appended one after the other.
+#[derive(Clone, Debug, Default)]
+struct Block {
+    bytes: Vec<u8>,
     entries: Vec<Entry>,
+}
+
+impl Block {
+    fn item(&self, entry: Entry) -> (&[u8], &[u8]) {
+        let (key, rest) = self.bytes[entry.offset as usize..].split_at(entry.key_length.into());
+        (key, &rest[..entry.value_length as usize])
+    }
+
+    fn first_key(&self) -> Option<&[u8]> {
+        self.entries.first().map(|entry| self.item(*entry).0)
+    }
+
+    fn last_key(&self) -> Option<&[u8]> {
+        self.entries.last().map(|entry| self.item(*entry).0)
+    }
+}
+
+/// Where an entry is in a list.
+#[derive(Clone, Copy, Debug, Default)]
+struct Position {
+    block: u32,
+    entry: u32,
+}
+
+/// Invariant: `order`, once it is there, holds all entries. No full block is empty.
+#[derive(Debug, Default)]
+pub(crate) struct List {
+    /// These blocks never change, so that other threads can [share](Self::share) them.
+    full: Arc<Vec<Arc<Block>>>,
+    /// The block behind them, to which entries are added.
+    open: Block,
     bytes: usize,
-    /// Whether a key has come after a greater one. If not, `entries` is the order.
+    /// Whether a key has come after a greater one. If not, the blocks are in order.
     is_unsorted: bool,
-    order: OnceLock<BTreeMap<Key, Entry>>,
+    order: OnceLock<BTreeMap<Key, Position>>,
     is_order_used: AtomicBool,
 }
 
@@ -38,85 +64,116 @@ impl List {
     /// An empty list to follow this one. If it is likely to be sorted, then key by key, and not all at once while writes wait.
     pub(super) fn next(&self) -> Self {
         let order = if self.is_order_used.load(Relaxed) { BTreeMap::new().into() } else { OnceLock::new() };
-        List { entries: Vec::with_capacity(self.entries.len()), order, ..List::default() }
+        List { order, ..List::default() }
+    }
+
+    /// The list as it is now, for another thread. Only the open block is copied.
+    pub(crate) fn share(&self) -> Self {
+        let List { full, open, bytes, is_unsorted, .. } = self;
+        List { full: full.clone(), open: open.clone(), bytes: *bytes, is_unsorted: *is_unsorted, ..List::default() }
     }
 
     /// Adds a key of less than 64 KiB that the list does not have. Its value comes in parts.
-    pub(super) fn append(&mut self, key: &[u8], value: &[&[u8]]) {
-        self.is_unsorted |= self.entries.last().is_some_and(|last| self.item(*last).0 > key);
+    pub(crate) fn append(&mut self, key: &[u8], value: &[&[u8]]) {
+        let last = self.open.last_key().or_else(|| self.full.last()?.last_key());
+        self.is_unsorted |= last.is_some_and(|last| last > key);
         let value_length: usize = value.iter().map(|part| part.len()).sum();
         let size = key.len() + value_length;
-        let number = self.block_for(size);
-        let block = &mut self.blocks[number];
-        let entry = Entry {
-            block: number as u32,
-            offset: block.len() as u16,
-            key_length: key.len() as u16,
-            value_length: value_length as u32,
-        };
-        block.extend_from_slice(key);
-        value.iter().for_each(|part| block.extend_from_slice(part));
-        self.entries.push(entry);
+        if self.open.bytes.len() + size > BLOCK {
+            self.close_block();
+        }
+        let Block { bytes, entries } = &mut self.open;
+        if entries.is_empty() {
+            bytes.reserve_exact(size.max(BLOCK));
+        }
+        let position = Position { block: self.full.len() as u32, entry: entries.len() as u32 };
+        let offset = bytes.len() as u32;
+        entries.push(Entry { offset, key_length: key.len() as u16, value_length: value_length as u32 });
+        bytes.extend_from_slice(key);
+        value.iter().for_each(|part| bytes.extend_from_slice(part));
         self.bytes += size + size_of::<Entry>();
         if let Some(order) = self.order.get_mut() {
-            order.insert(Key::new(key), entry);
+            order.insert(Key::new(key), position);
+        }
+        if size > BLOCK {
+            self.close_block();
         }
     }
 
-    fn block_for(&mut self, size: usize) -> usize {
-        let is_large = size > LARGE;
-        if let Some(shared) = self.shared.filter(|shared| !is_large && self.blocks[*shared].len() + size < BLOCK) {
-            return shared;
+    fn close_block(&mut self) {
+        if self.open.entries.is_empty() {
+            return;
         }
-        self.blocks.push(Vec::with_capacity(if is_large { size } else { BLOCK }));
-        let number = self.blocks.len() - 1;
-        if !is_large {
-            self.shared = Some(number);
+        let next = Block { bytes: Vec::new(), entries: Vec::with_capacity(self.open.entries.len()) };
+        let mut block = std::mem::replace(&mut self.open, next);
+        if block.bytes.len() < BLOCK - BLOCK / 16 {
+            block.bytes.shrink_to_fit();
         }
-        number
+        block.entries.shrink_to_fit();
+        Arc::make_mut(&mut self.full).push(Arc::new(block));
     }
 
-    fn item(&self, entry: Entry) -> (&[u8], &[u8]) {
-        let rest = &self.blocks[entry.block as usize][usize::from(entry.offset)..];
-        let (key, rest) = rest.split_at(entry.key_length.into());
-        (key, &rest[..entry.value_length as usize])
+    fn block(&self, number: usize) -> &Block {
+        self.full.get(number).map_or(&self.open, Arc::as_ref)
     }
 
-    fn order(&self) -> &BTreeMap<Key, Entry> {
+    fn item(&self, position: Position) -> (&[u8], &[u8]) {
+        let block = self.block(position.block as usize);
+        block.item(block.entries[position.entry as usize])
+    }
+
+    /// The positions from `first` on, in the order in which their entries were appended.
+    fn positions(&self, first: Position) -> impl Iterator<Item = Position> {
+        (first.block..=self.full.len() as u32).flat_map(move |block| {
+            let start = if block == first.block { first.entry } else { 0 };
+            (start..self.block(block as usize).entries.len() as u32).map(move |entry| Position { block, entry })
+        })
+    }
+
+    fn order(&self) -> &BTreeMap<Key, Position> {
         self.is_order_used.store(true, Relaxed);
-        self.order.get_or_init(|| self.entries.iter().map(|entry| (Key::new(self.item(*entry).0), *entry)).collect())
+        let all = || self.positions(Position::default()).map(|at| (Key::new(self.item(at).0), at)).collect();
+        self.order.get_or_init(all)
     }
 
-    pub(super) fn get(&self, key: &[u8]) -> Option<&[u8]> {
+    /// Where the keys from `start` on begin in a sorted list. That may be the end of the open block.
+    fn search(&self, start: &[u8]) -> Position {
+        let number = self.full.partition_point(|block| block.last_key() < Some(start));
+        let block = self.block(number);
+        let entry = block.entries.partition_point(|entry| block.item(*entry).0 < start);
+        Position { block: number as u32, entry: entry as u32 }
+    }
+
+    pub(crate) fn get(&self, key: &[u8]) -> Option<&[u8]> {
         if self.is_unsorted {
-            return self.order().get(&Key::new(key)).map(|entry| self.item(*entry).1);
+            return self.order().get(&Key::new(key)).map(|position| self.item(*position).1);
         }
         // Most keys that are looked for are older than the whole list.
         if self.first_key()? > key {
             return None;
         }
-        let at = self.entries.binary_search_by(|entry| self.item(*entry).0.cmp(key)).ok()?;
-        Some(self.item(self.entries[at]).1)
+        let (found, value) = self.item(self.positions(self.search(key)).next()?);
+        (found == key).then_some(value)
     }
 
     /// The key that was appended first.
     pub(super) fn first_key(&self) -> Option<&[u8]> {
-        self.entries.first().map(|entry| self.item(*entry).0)
+        self.block(0).first_key()
     }
 
     /// The keys from `start` on with their values, in order.
-    pub(super) fn starting_at<'a>(&'a self, start: &[u8]) -> impl Iterator<Item = (&'a [u8], &'a [u8])> + use<'a> {
-        let entries: Box<dyn Iterator<Item = &Entry>> = if self.is_unsorted {
-            Box::new(self.order().range(Key::new(start)..).map(|(_, entry)| entry))
+    pub(crate) fn starting_at<'a>(&'a self, start: &[u8]) -> impl Iterator<Item = (&'a [u8], &'a [u8])> + use<'a> {
+        let positions: Box<dyn Iterator<Item = Position>> = if self.is_unsorted {
+            Box::new(self.order().range(Key::new(start)..).map(|(_, position)| *position))
         } else {
-            Box::new(self.entries[self.entries.partition_point(|entry| self.item(*entry).0 < start)..].iter())
+            Box::new(self.positions(self.search(start)))
         };
-        entries.map(|entry| self.item(*entry))
+        positions.map(|position| self.item(position))
     }
 
     /// All keys with their values, in order. It does not keep that order for the next time.
     pub(super) fn in_order(&self) -> impl Iterator<Item = (&[u8], &[u8])> {
-        let mut items: Vec<_> = self.entries.iter().map(|entry| self.item(*entry)).collect();
+        let mut items: Vec<_> = self.positions(Position::default()).map(|position| self.item(position)).collect();
         if self.is_unsorted {
             items.sort_unstable_by_key(|(key, _)| *key);
         }
@@ -124,7 +181,7 @@ impl List {
     }
 
     /// Memory that it takes, roughly.
-    pub(super) fn bytes(&self) -> usize {
+    pub(crate) fn bytes(&self) -> usize {
         self.bytes
     }
 }
@@ -148,10 +205,12 @@ mod tests {
             }
             let mut model = BTreeMap::new();
             for key in &keys {
-                let most = 1 << random.random_range(0..15);
+                let most = 1 << random.random_range(0..18);
                 let value = vec![key[1]; random.random_range(0..most)];
                 let (first, second) = value.split_at(value.len() / 3);
+                let shared = list.share();
                 list.append(key, &[first, second]);
+                assert!(shared.get(key).is_none() && shared.in_order().count() == model.len());
                 model.insert(&key[..], value);
                 let other = &random.random_range(0..300u16).to_be_bytes()[..];
                 assert_eq!(list.get(other), model.get(other).map(Vec::as_slice));

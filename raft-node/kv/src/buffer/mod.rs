@@ -6,7 +6,7 @@
 
 mod cache_lines;
 mod key;
-mod list;
+pub(super) mod list;
 pub(super) mod recent;
 pub(super) mod records;
 mod tagged;

@@ -87,9 +87,14 @@ impl Tagged {
         section.flat_map(|it| newest(it.set.iter().map(borrowed), it.appended.in_order().map(present)))
     }
 
+    /// All that was appended under a tag, also what has been deleted since.
+    pub(crate) fn list(&self, tag: u8) -> Option<&List> {
+        self.sections.get(&tag).map(|section| &section.appended)
+    }
+
     /// The first key that was appended under a tag, and the bytes of all.
     pub(crate) fn appended(&self, tag: u8) -> Option<(&[u8], usize)> {
-        let list = &self.sections.get(&tag)?.appended;
+        let list = self.list(tag)?;
         Some((list.first_key()?, list.bytes()))
     }
 

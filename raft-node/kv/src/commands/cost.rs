@@ -8,8 +8,10 @@ use crate::MAX_VALUE_BYTES;
 /// Most work of a transaction, in bytes. Each key that it passes counts as [`KEY_WORK`] besides its size, and each
 /// search as [`SEARCH_WORK`]. Other requests wait meanwhile, unless the transaction cannot write.
 pub const MAX_WORK: u64 = 1 << 30;
-/// The work of a few milliseconds. Transactions that need more run one at a time.
+/// The work of a few milliseconds. Transactions that write and need more run one at a time.
 pub const BRIEF_WORK: u64 = 8 << 20;
+/// The work of a read that is not worth another thread: some two dozen values, or five hundred keys without them.
+pub(crate) const SHORT_WORK: u64 = 256 << 10;
 pub const KEY_WORK: u64 = 512;
 pub const SEARCH_WORK: u64 = 8 << 10;
 
@@ -99,6 +101,16 @@ impl Txn {
                 Op::Delete { keys, .. } => keys.is_one(),
                 Op::Put(_) => true,
                 Op::Txn(_) => false,
+            })
+    }
+
+    /// Whether a transaction that cannot write may be within [`SHORT_WORK`], if the store has this revision.
+    pub(crate) fn may_be_short(&self, revision: i64) -> bool {
+        self.compare.len() + self.success.len() + self.failure.len() <= FEW_OPERATIONS
+            && self.ops().all(|op| match op {
+                Op::Range(range) => range.keys.is_one() || !(1..revision).contains(&range.revision),
+                Op::Txn(nested) => nested.may_be_short(revision),
+                Op::Put(_) | Op::Delete { .. } => true,
             })
     }
 

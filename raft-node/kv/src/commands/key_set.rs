@@ -15,11 +15,23 @@ pub(crate) enum End {
 }
 
 impl End {
-    fn is_after(&self, key: &[u8]) -> bool {
-        match self {
-            End::Before(end) => key < &end[..],
-            End::Never => true,
+    pub(crate) fn of(keys: &KeyRange) -> Self {
+        match keys.bound() {
+            _ if keys.is_one() => End::Before(keys.after(&keys.start).start),
+            Some(_) => End::Before(keys.end.clone()),
+            None => End::Never,
         }
+    }
+
+    pub(crate) fn key(&self) -> Option<&[u8]> {
+        match self {
+            End::Before(end) => Some(end),
+            End::Never => None,
+        }
+    }
+
+    fn is_after(&self, key: &[u8]) -> bool {
+        self.key().is_none_or(|end| key < end)
     }
 }
 
@@ -32,11 +44,7 @@ impl KeySet {
         if keys.is_empty() {
             return;
         }
-        let mut end = match keys.bound() {
-            _ if keys.is_one() => End::Before(keys.after(&keys.start).start),
-            Some(_) => End::Before(keys.end.clone()),
-            None => End::Never,
-        };
+        let mut end = End::of(keys);
         let start = self.start_of(&keys.start).unwrap_or(&keys.start).clone();
         while let Some(covered) = self.0.range(start.clone()..).next().map(|(next, _)| next.clone())
             && end.is_after(&covered)
@@ -57,6 +65,11 @@ impl KeySet {
     pub(crate) fn end_of(&self, key: &[u8]) -> Option<&End> {
         let (_, end) = self.0.range::<[u8], _>((Unbounded, Included(key))).next_back()?;
         end.is_after(key).then_some(end)
+    }
+
+    /// The first key of each range, and the key before which it ends. They ascend.
+    pub(crate) fn ranges(&self) -> impl Iterator<Item = (&[u8], Option<&[u8]>)> {
+        self.0.iter().map(|(start, end)| (&start[..], end.key()))
     }
 
     pub(crate) fn contains(&self, key: &[u8]) -> bool {

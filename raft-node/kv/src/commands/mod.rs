@@ -14,7 +14,6 @@ mod leases;
 mod members;
 mod range;
 pub mod request;
-mod sliced_txn;
 mod txn;
 
 use std::collections::BTreeMap;
@@ -22,8 +21,8 @@ use std::collections::BTreeMap;
 pub use auth_failure::AuthFailure;
 use bytes::{BufMut as _, Bytes, BytesMut};
 pub use changes::{Change, ChangeId, ChangeSlice, Changes};
-pub(crate) use cost::MAX_REPLY;
 pub use cost::{BRIEF_WORK, Cost, KEY_WORK, MAX_LEASE_BYTES, MAX_WORK, SEARCH_WORK, change_bytes};
+pub(crate) use cost::{MAX_REPLY, SHORT_WORK};
 pub(crate) use key_set::{End, KeySet};
 pub(crate) use leases::{Expired, Leases};
 pub use members::{Member, MemberEdit, Members};
@@ -32,7 +31,6 @@ pub use range::{Field, KeyRange, KeyValue, Range, RangeReply, Reading, Slice};
 pub use request::Request;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
-pub(crate) use sliced_txn::SlicedTxn;
 pub use txn::{Compare, MAX_DEPTH, MAX_OPERATIONS, MAX_TOTAL, Op, OpReply, Put, Relation, Txn, TxnReply};
 
 /// The first byte of every message here. No native command, query, reply or answer begins with it.
@@ -110,12 +108,17 @@ pub enum Query {
     Cost { txn: Txn, is_brief: bool },
     /// [`Members`]. It is also answered while history is off.
     Members,
-    /// A [`Slice`] that continues a long transaction, and the [work](MAX_WORK) that it has taken, as `(Slice, u64)`.
-    TxnSlice(Range),
+    /// Has the store hand a transaction that cannot write to the reader with this ticket, together with a view of the
+    /// present revision. The answer is `()`. Unless the reader `wants_counts`, a range with a limit counts only the keys
+    /// that it passes.
+    View { txn: Txn, wants_counts: bool, ticket: u64 },
     /// The [`Phase`] of the switch to format 4. It is also answered while history is off.
     Upgrade,
     /// The first [`ChangeSlice`] of the keys in any of these ranges, from a change on.
     ChangeSlice { ranges: Vec<KeyRange>, from: ChangeId, with_previous: bool },
+    /// Like [`Txn`](Self::Txn), but it fails with [`TooMuchWork`](Failure::TooMuchWork) as soon as a
+    /// [`View`](Self::View) is the better way.
+    ShortTxn(Txn),
 }
 
 /// What a command or a query gets.

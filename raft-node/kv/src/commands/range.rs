@@ -30,9 +30,14 @@ impl KeyValue {
 
     /// Continues a checksum of a sequence of keys.
     pub fn checksum(&self, sum: u32) -> u32 {
-        let lengths = [&self.key, &self.value].map(|bytes| bytes.len() as u64).map(u64::to_be_bytes);
+        self.checksum_with(&self.value, sum)
+    }
+
+    /// The same, as if the key had this value.
+    pub fn checksum_with(&self, value: &[u8], sum: u32) -> u32 {
+        let lengths = [self.key.len(), value.len()].map(|length| (length as u64).to_be_bytes());
         let numbers = [self.create_revision, self.mod_revision, self.version, self.lease].map(i64::to_be_bytes);
-        let parts = [lengths.as_flattened(), numbers.as_flattened(), &self.key, &self.value];
+        let parts = [lengths.as_flattened(), numbers.as_flattened(), &self.key, value];
         parts.into_iter().fold(sum, crc32c::crc32c_append)
     }
 }
@@ -145,6 +150,16 @@ impl Range {
         [self.mod_revisions, self.create_revisions] != [[0; 2]; 2]
     }
 
+    /// The most keys of the reply.
+    pub(crate) fn most_items(&self) -> usize {
+        usize::try_from(self.limit).ok().filter(|limit| *limit > 0).unwrap_or(usize::MAX)
+    }
+
+    /// Whether the reply has the first keys that pass the filter, and leaves out the rest.
+    pub fn is_page(&self) -> bool {
+        self.limit > 0 && self.is_in_key_order()
+    }
+
     /// Whether the reply has values, or depends on them.
     pub(crate) fn needs_values(&self) -> bool {
         !self.count_only && (!self.keys_only || self.sort_by == Field::Value)
@@ -218,7 +233,7 @@ pub struct Reading {
 
 impl Reading {
     pub fn new(range: Range) -> Self {
-        let limit = usize::try_from(range.limit).ok().filter(|limit| *limit > 0).unwrap_or(usize::MAX);
+        let limit = range.most_items();
         let reply = RangeReply::default();
         Reading { limit, rest: range, is_done: false, reply, bytes: 0, deferred_from: None, lacking: Vec::new() }
     }
@@ -261,11 +276,6 @@ impl Reading {
         }
         (rest.revision, self.is_done) = (revision, next.is_none());
         rest.keys.start = next.unwrap_or_default();
-    }
-
-    /// Whether further slices can only add to the count.
-    pub fn is_full(&self) -> bool {
-        self.rest.count_only
     }
 
     /// The [work](super::MAX_WORK) of sorting the keys that are kept, which is done again with each slice.

@@ -93,3 +93,16 @@ impl Request for ReadTxn {
         Query::Txn(self.0)
     }
 }
+
+/// [`Query::ShortTxn`].
+#[derive(Clone, Debug)]
+pub struct ShortTxn(pub Txn);
+
+impl Request for ShortTxn {
+    type Message = Query;
+    type Reply = TxnReply;
+
+    fn into_message(self) -> Query {
+        Query::ShortTxn(self.0)
+    }
+}

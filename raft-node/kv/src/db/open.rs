@@ -9,7 +9,7 @@ use raft_core::{GroupId, NodeId};
 use raft_node_runtime::Damage;
 use raft_storage::background::{file_number, is_left_by_creation};
 use raft_storage::{FramingError, check_framing, cut_unfinished_write};
-use rocksdb::{DB, IteratorMode, WriteBatch};
+use rocksdb::{DB, DEFAULT_COLUMN_FAMILY_NAME, IteratorMode, WriteBatch};
 
 use super::collector::Usage;
 use super::files;
@@ -77,7 +77,9 @@ fn open_database(dir: &Path, options: &KvOptions) -> Result<DB, KvError> {
     let doing = "setting RocksDB's options";
     let options =
         database_options(options).map_err(|source| KvError::Database { dir: dir.to_owned(), doing, source })?;
-    DB::open(&options, dir).map_err(|source| {
+    // Only a column family that is named gets a handle, which reads in batches need.
+    let families = [(DEFAULT_COLUMN_FAMILY_NAME, options.clone())];
+    DB::open_cf_with_opts(&options, dir, families).map_err(|source| {
         // RocksDB has no kind for this; both of its messages (same process, another process) name the lock file.
         if source.as_ref().contains("/LOCK: ") && source.as_ref().contains("lock ") {
             KvError::InUse { dir: dir.to_owned() }

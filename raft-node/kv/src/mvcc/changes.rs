@@ -5,7 +5,7 @@ use std::ops::ControlFlow::{Break, Continue};
 use bytes::Bytes;
 
 use super::layout::Undo;
-use super::range::{SLICE_BYTES, SLICE_KEYS, SLICE_RECORDS};
+use super::scan::{SLICE_BYTES, SLICE_KEYS, SLICE_RECORDS};
 use super::{Mvcc, Stop};
 use crate::backend::{Backend, Record, Tag};
 use crate::base::error::KvError;
@@ -101,8 +101,8 @@ impl Mvcc {
             }
             Ok(Continue(()))
         };
-        let next =
-            backend.walk_tag(Tag::Change, (&from.encode(), None), self.reach_of(backend, from.revision), visit)?;
+        let reach = self.scanner(backend).reach_of(from.revision);
+        let next = backend.walk_tag(Tag::Change, (&from.encode(), None), reach, visit)?;
         let mut next = next.unwrap_or(ChangeId::first_of(self.state.revision + 1).max(from));
         if next.revision > from.revision {
             next.number = 0;
@@ -128,7 +128,7 @@ impl Mvcc {
         {
             return Ok(Change { current, previous });
         }
-        let stored = self.stored_at(backend, undo.key, id.revision)?;
+        let stored = self.scanner(backend).undone(undo.key, backend.stored(undo.key)?, id.revision)?;
         let record = backend.decode(stored.as_deref())?.filter(|record| record.mod_revision == id.revision);
         let record = record.ok_or_else(|| backend.damaged("a value is missing in its history"))?;
         Ok(Change { current: backend.key_value(undo.key, record)?, previous })

@@ -11,11 +11,11 @@ use std::ops::ControlFlow::{Break, Continue};
 use bytes::Bytes;
 
 use super::Mvcc;
-use super::range::{SLICE_BYTES, SLICE_KEYS};
+use super::scan::{SLICE_BYTES, SLICE_KEYS};
 use super::work::Work;
 use crate::backend::Backend;
 use crate::base::error::KvError;
-use crate::commands::{KEY_WORK, KeyRange, Range, Slice};
+use crate::commands::{KEY_WORK, KeyRange, Range, SEARCH_WORK, Slice};
 
 /// The keys of a new block, as long as the memory suffices. Tests cross many blocks.
 const BLOCK_KEYS: u64 = if cfg!(test) { 2 } else { 128 };
@@ -68,6 +68,15 @@ struct Part {
     blocks: u64,
     /// Where the next part begins, if there is one.
     next: Option<Bytes>,
+}
+
+/// How the keys of a range are counted.
+#[derive(Debug, Default)]
+pub(super) struct Tally {
+    /// The keys of whole blocks.
+    pub(super) known: u64,
+    /// The rest of the range.
+    pub(super) walks: Vec<KeyRange>,
 }
 
 #[derive(Debug)]
@@ -132,6 +141,42 @@ impl Counts {
             part.blocks += 1;
         }
         part
+    }
+
+    /// Adds up what the blocks know of a range, which is not one key. It counts the work of the walks' searches, too.
+    pub(super) fn tally(&self, keys: &KeyRange, revision: i64, work: &mut Work) -> Tally {
+        let mut tally = Tally::default();
+        let mut next = Some(keys.start.clone());
+        while let Some(start) = next {
+            let rest = KeyRange { start, end: keys.end.clone() };
+            let part = self.first_part(&rest, revision);
+            work.add(BLOCK_WORK * part.blocks);
+            let end = part.next.clone().unwrap_or(rest.end);
+            match (part.count, tally.walks.last_mut()) {
+                (Some(count), _) => tally.known += count,
+                (None, Some(last)) if last.end == rest.start => last.end = end,
+                (None, _) => {
+                    work.add(SEARCH_WORK);
+                    tally.walks.push(KeyRange { start: rest.start, end });
+                }
+            }
+            next = part.next;
+        }
+        tally
+    }
+
+    /// A key before which a range has more than so many keys, if the blocks know one.
+    pub(super) fn behind(&self, keys: &KeyRange, revision: i64, count: u64, work: &mut Work) -> Option<Bytes> {
+        let blocks = self.blocks.range::<[u8], _>((Included(&keys.start[..]), Unbounded));
+        let mut sum = 0;
+        for (start, block) in blocks.take_while(|(start, _)| keys.contains(start)) {
+            if sum > count {
+                return Some(start.clone());
+            }
+            work.add(BLOCK_WORK);
+            sum += block.count_at(revision).unwrap_or(0);
+        }
+        None
     }
 
     /// The first key of the first block that is [due](Block::is_due).

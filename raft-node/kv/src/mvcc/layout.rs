@@ -50,6 +50,11 @@ pub(crate) mod by_key {
         at(key, -1)
     }
 
+    /// The part of an entry's name that all changes of its key have in common.
+    pub(crate) fn stem(bytes: &[u8]) -> &[u8] {
+        &bytes[..bytes.len().saturating_sub(size_of::<i64>())]
+    }
+
     pub(crate) fn revision(bytes: &[u8]) -> Option<i64> {
         bytes.last_chunk().map(|revision| i64::from_be_bytes(*revision))
     }

@@ -10,7 +10,10 @@ mod cost;
 mod counts;
 mod layout;
 mod leases;
+mod long_read;
+mod past;
 mod range;
+mod scan;
 mod sweep;
 mod txn;
 mod work;
@@ -38,7 +41,7 @@ use crate::base::identity::{HISTORY, SEPARATE_VALUES};
 use crate::base::monitor::KvMonitor;
 use crate::commands::{
     BRIEF_WORK, ChangeId, Command, Failure, Leases, MAX_LEASES, MAX_OPERATIONS, MAX_TOTAL, MAX_WORK, MIN_TTL,
-    MemberEdit, Members, Op, Phase, Progress, Put, Query, Response, State, change_bytes,
+    MemberEdit, Members, Op, Phase, Progress, Put, Query, Response, SHORT_WORK, State, change_bytes,
 };
 use crate::{Command as NativeCommand, MAX_KEY_BYTES, Refusal, Reply, commands};
 
@@ -394,12 +397,16 @@ impl Mvcc {
                 let Some(slice) = self.present_key(backend, &range, reach)? else { return Ok(false) };
                 answer!(Ok(slice));
             }
-            Ok(_) if reach == Reach::Memory => return Ok(false),
-            Ok(Query::Slice { range, continues }) => {
-                answer!(self.checked_slice(backend, &range, continues, &mut Work::unlimited()));
+            Ok(Query::ShortTxn(txn)) if !txn.may_be_short(self.state.revision) => {
+                answer!(Err::<(), _>(Failure::TooMuchWork.into()));
             }
-            Ok(Query::Txn(txn)) => answer!(self.read_txn(backend, &txn)),
-            Ok(Query::TxnSlice(range)) => answer!(self.txn_slice(backend, &range)),
+            Ok(_) if reach == Reach::Memory => return Ok(false),
+            Ok(Query::Slice { range, continues }) => answer!(self.checked_slice(backend, &range, continues)),
+            Ok(Query::Txn(txn)) => answer!(self.read_txn(backend, &txn, BRIEF_WORK)),
+            Ok(Query::ShortTxn(txn)) => answer!(self.read_txn(backend, &txn, SHORT_WORK)),
+            Ok(Query::View { txn, wants_counts, ticket }) => {
+                answer!(self.hand_over(backend, txn, wants_counts, ticket));
+            }
             Ok(Query::Cost { txn, is_brief }) => {
                 answer!(self.cost(backend, &txn, if is_brief { BRIEF_WORK } else { MAX_WORK }));
             }

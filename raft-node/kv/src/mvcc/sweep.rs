@@ -7,7 +7,7 @@ use std::ops::ControlFlow::{Break, Continue};
 use super::Mvcc;
 use super::changes::decode;
 use super::layout::{Undo, by_key};
-use super::range::{SLICE_BYTES, SLICE_KEYS};
+use super::scan::{SLICE_BYTES, SLICE_KEYS};
 use crate::backend::snapshot::Filter;
 use crate::backend::{Backend, Reach, Record, Tag};
 use crate::base::error::KvError;

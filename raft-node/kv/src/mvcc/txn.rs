@@ -9,8 +9,8 @@ use super::{Mvcc, Stop};
 use crate::backend::{Backend, Record, Visited};
 use crate::base::error::KvError;
 use crate::commands::{
-    BRIEF_WORK, Compare, Failure, Field, KEY_WORK, KeyRange, KeyValue, MAX_REPLY, MAX_WORK, Op, OpReply, Put, Range,
-    RangeReply, Reading, SEARCH_WORK, Txn, TxnReply, change_bytes,
+    Compare, Failure, Field, KEY_WORK, KeyRange, KeyValue, MAX_REPLY, MAX_WORK, Op, OpReply, Put, Range, RangeReply,
+    Reading, SEARCH_WORK, Txn, TxnReply, change_bytes,
 };
 
 /// Most bytes of keys that a transaction compares, replaces and deletes. A separate value counts only if it is read. Every
@@ -68,13 +68,18 @@ impl Mvcc {
         self.txn(backend, &Txn::of(Op::Put(put)), is_wanted, Work::unlimited())
     }
 
-    /// Answers a transaction that is a query, if it is brief.
-    pub(super) fn read_txn(&mut self, backend: &mut Backend, txn: &Txn) -> Result<TxnReply, Stop> {
+    /// Answers a transaction that is a query, unless that is more than this much work.
+    pub(super) fn read_txn(&mut self, backend: &mut Backend, txn: &Txn, most_work: u64) -> Result<TxnReply, Stop> {
+        self.check_read(txn)?;
+        self.txn(backend, txn, true, Work::of_query(most_work))
+    }
+
+    /// Checks a transaction that is a query.
+    pub(super) fn check_read(&self, txn: &Txn) -> Result<(), Failure> {
         if txn.may_write() {
-            return Err(Failure::Malformed.into());
+            return Err(Failure::Malformed);
         }
-        txn.check(self.max_operations())?;
-        self.txn(backend, txn, true, Work::of_query(BRIEF_WORK))
+        txn.check(self.max_operations())
     }
 
     /// Carries out a transaction that has been [checked](Txn::check). If it is in the log, its `work` must be unlimited:

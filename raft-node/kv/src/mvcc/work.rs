@@ -3,7 +3,7 @@
 //! Deleted keys stay in buffers and files for a while, and each node has others. So their number may not decide what an
 //! entry does. Instead a transaction passes each long run of them only once, however many of its ranges cover that.
 
-use crate::backend::{Backend, Bounds, KnownGaps, Visited, deleted_keys_passed};
+use crate::backend::{Bounds, KnownGaps, Source, Visited, deleted_keys_passed};
 use crate::base::error::KvError;
 use crate::commands::{Failure, KEY_WORK, SEARCH_WORK};
 
@@ -48,11 +48,6 @@ impl Work {
         self.bytes + SEARCH_WORK * self.gaps.searches() + KEY_WORK * deleted_keys
     }
 
-    /// What is done, if the deleted keys in gaps count too.
-    pub(super) fn done_with_gaps(&self) -> u64 {
-        self.done() + KEY_WORK * self.gaps.deleted_keys()
-    }
-
     /// Bytes that may be added.
     pub(super) fn left(&self) -> Result<u64, Failure> {
         self.limit.checked_sub(self.done()).ok_or(Failure::TooMuchWork)
@@ -66,10 +61,10 @@ impl Work {
     /// Walks the present keys. It counts everything but the keys that `visit` sees.
     pub(super) fn walk<B>(
         &mut self,
-        backend: &Backend,
+        source: &impl Source,
         bounds: Bounds<'_>,
         visit: impl FnMut(&[u8], &[u8]) -> Visited<B>,
     ) -> Result<Option<B>, KvError> {
-        backend.walk_present(&mut self.gaps, bounds, visit)
+        source.walk_present(&mut self.gaps, bounds, visit)
     }
 }

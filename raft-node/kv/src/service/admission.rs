@@ -139,7 +139,11 @@ impl KvService {
         let Some(Ok(query)) = commands::is_marked(query).then(|| commands::decode(query)) else { return Ok(()) };
         match query {
             // Only the node itself asks these.
-            Query::Cost { .. } | Query::TxnSlice(_) | Query::ChangeSlice { .. } | Query::Members => malformed(),
+            Query::Cost { .. }
+            | Query::View { .. }
+            | Query::ShortTxn(_)
+            | Query::ChangeSlice { .. }
+            | Query::Members => malformed(),
             // Only the leader hears of all renewals.
             Query::Lease { .. } if !self.leads() => Err(Response::NotLeader { hint: None }),
             Query::Lease { .. }

@@ -39,8 +39,6 @@ pub(super) struct Leader {
     pub(super) space: Arc<Space>,
     /// Requests that take long go one at a time, so that others come between them.
     turns: Arc<Semaphore>,
-    /// Long transactions that cannot write go one at a time too, for the memory of their replies. No write waits for these.
-    reading_turns: Arc<Semaphore>,
     brief_queries: Arc<Semaphore>,
     unmeasured_reads: Arc<Semaphore>,
 }
@@ -79,32 +77,14 @@ async fn acquire(semaphore: &Arc<Semaphore>) -> Option<OwnedSemaphorePermit> {
 
 impl Leader {
     pub(super) fn new(raft: Raft, store: KvMonitor) -> Self {
-        let [turns, reading_turns, brief_queries, unmeasured_reads] =
-            [1, 1, BRIEF_QUERIES, UNMEASURED_READS].map(|permits| Arc::new(Semaphore::new(permits)));
-        Leader {
-            raft,
-            space: Space::new(store.progress()),
-            store,
-            turns,
-            reading_turns,
-            brief_queries,
-            unmeasured_reads,
-        }
+        let [turns, brief_queries, unmeasured_reads] =
+            [1, BRIEF_QUERIES, UNMEASURED_READS].map(|permits| Arc::new(Semaphore::new(permits)));
+        Leader { raft, space: Space::new(store.progress()), store, turns, brief_queries, unmeasured_reads }
     }
 
     /// Waits for the one permit to run a request that takes long. `None` after 3 s.
     pub(super) async fn turn(&self) -> Option<OwnedSemaphorePermit> {
         acquire(&self.turns).await
-    }
-
-    /// Waits for the one permit to read a transaction in slices. `None` after 3 s.
-    pub(super) async fn reading_turn(&self) -> Option<OwnedSemaphorePermit> {
-        acquire(&self.reading_turns).await
-    }
-
-    /// Waits for the end of the transactions that have asked for a [turn to read](Self::reading_turn) so far.
-    pub(super) async fn wait_for_readers(&self) {
-        drop(self.reading_turns.acquire().await);
     }
 
     /// Waits for a permit to run a short query. `None` after 3 s.

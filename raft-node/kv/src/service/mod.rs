@@ -16,7 +16,7 @@ mod leading;
 mod leases;
 mod members;
 pub mod queue;
-mod read_txn;
+mod reads;
 mod space;
 mod switch;
 mod users;
@@ -40,11 +40,13 @@ use raft_node_client::Forwarder;
 use raft_node_cluster::Miss;
 use raft_node_cluster::route::{Attempts, LONGEST_PAUSE, Policy, Proposer, Repeat, Router};
 use raft_node_runtime::Raft;
+pub use reads::{List, Listed, Memory, Uncounted};
 use serde::de::DeserializeOwned;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout_at};
 
 use crate::auth::Caller;
+pub use crate::base::readers::{Sink, Size};
 use crate::commands::{AuthFailure, BRIEF_WORK, Command, Failure, MAX_TOTAL, Phase, Progress, Query, Request, State};
 use crate::{KvMonitor, KvStore, commands};
 
@@ -398,8 +400,6 @@ impl KvService {
 
     /// Has this node remove what is compacted, and returns when it has.
     pub async fn sweep(&self, below: i64, frees_space: bool) -> Result<(), Error> {
-        // A transaction that begins later reads no revision below the present compaction mark.
-        self.leader.wait_for_readers().await;
         let some = move |store: &mut KvStore| store.sweep(below, frees_space);
         while self.raft().upkeep(some).await.map_err(|_| Error::Stopped)? {
             sleep(Duration::from_millis(1)).await;

@@ -1,6 +1,7 @@
 mod backpressure;
 mod counts;
 mod large_values;
+mod long_reads;
 mod revisions;
 mod separate_values;
 mod snapshot;

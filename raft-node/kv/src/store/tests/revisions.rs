@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 use std::time::Instant;
 
 use bytes::{Bytes, BytesMut};
-use futures_util::FutureExt as _;
 use raft_core::{EntryKind, LogIndex, Membership, NodeId, Segment, SnapshotMeta, Term};
 use raft_node_api::{Replies, StateMachine as _, Work};
 use rand::rngs::SmallRng;
@@ -16,10 +15,11 @@ use tempfile::TempDir;
 use crate::backend::{Reach, Tag, deleted_keys_passed};
 use crate::base::feed::Detail;
 use crate::base::identity::{HISTORY, NEW};
+use crate::base::readers::{Halt, LongRead};
 use crate::commands::{
     Alarm, Change, ChangeId, ChangeSlice, Changes, Command, Compare, Cost, Failure, Field, KeyRange, KeyValue, Lease,
-    MAX_OPERATIONS, Op, OpReply, Phase, Put, Query, Range, RangeReply, Reading, Relation, Response, SlicedTxn, State,
-    Txn, TxnReply, change_bytes, decode, encode,
+    MAX_OPERATIONS, Op, OpReply, Phase, Put, Query, Range, RangeReply, Reading, Relation, Response, State, Txn,
+    TxnReply, change_bytes, decode, encode,
 };
 use crate::db::testing::wait_until;
 use crate::store::testing::open;
@@ -99,14 +99,40 @@ impl Node {
         Ok(reading.finish())
     }
 
-    /// Reads a transaction in slices at the present revision, and calls `between` before each slice.
-    fn read_in_slices(&mut self, txn: &Txn, mut between: impl FnMut(&mut Node)) -> Result<TxnReply, Failure> {
-        let State { revision, compacted, .. } = self.state();
-        let ask = |range| {
+    /// Has the store hand a transaction over, as to another thread. The store cannot be closed until that is dropped.
+    pub(super) fn hand_over(&mut self, txn: &Txn) -> Result<Box<dyn LongRead>, Failure> {
+        let (sender, read) = std::sync::mpsc::channel();
+        let monitor = self.store.monitor();
+        let ticket = monitor.readers().enter(Box::new(move |read| sender.send(read).unwrap()));
+        self.ask::<()>(&Query::View { txn: txn.clone(), wants_counts: true, ticket: ticket.number })?;
+        Ok(read.try_recv().unwrap())
+    }
+
+    /// Reads a transaction from a view of the present revision. It calls `between` before the read, and between its steps.
+    pub(super) fn long_txn(&mut self, txn: &Txn, mut between: impl FnMut(&mut Node)) -> Result<TxnReply, Failure> {
+        let read = self.hand_over(txn)?;
+        between(self);
+        let outcome = read.txn(&mut |_| {
             between(self);
-            std::future::ready(self.ask(&Query::TxnSlice(range)))
-        };
-        Ok(SlicedTxn::new(revision, compacted, ask).read(txn).now_or_never().unwrap()?.reply(txn))
+            true
+        });
+        outcome.map_err(refusal)
+    }
+
+    /// The same for a range.
+    pub(super) fn long_range(
+        &mut self,
+        range: &Range,
+        mut between: impl FnMut(&mut Node),
+    ) -> Result<RangeReply, Failure> {
+        let read = self.hand_over(&Txn::of(Op::Range(range.clone())))?;
+        between(self);
+        let mut items = Vec::new();
+        let outcome = read.range(&mut items, &mut |_| {
+            between(self);
+            true
+        });
+        outcome.map(|reply| RangeReply { items, ..reply }).map_err(refusal)
     }
 
     pub(super) fn keys(&mut self) -> Vec<Bytes> {
@@ -168,10 +194,22 @@ impl Node {
 
     pub(super) fn restored(log: Vec<Bytes>, snapshot: &[u8]) -> Node {
         let mut node = Node { log, ..Node::new() };
-        let last = raft_core::LogId::new(Term(1), LogIndex(node.log.len() as u64));
-        let meta = SnapshotMeta { last, membership: Membership::of_voters([NodeId(1)]) };
-        node.store.restore(&meta, &mut &snapshot[..]).unwrap();
+        node.restore(snapshot);
         node
+    }
+
+    /// Replaces the state by a snapshot that ends with the log.
+    pub(super) fn restore(&mut self, snapshot: &[u8]) {
+        let last = raft_core::LogId::new(Term(1), LogIndex(self.log.len() as u64));
+        let meta = SnapshotMeta { last, membership: Membership::of_voters([NodeId(1)]) };
+        self.store.restore(&meta, &mut &snapshot[..]).unwrap();
+    }
+}
+
+fn refusal(halt: Halt) -> Failure {
+    match halt {
+        Halt::Refused(failure) => failure,
+        halt => panic!("{halt:?}"),
     }
 }
 
@@ -396,18 +434,49 @@ impl Dice {
     }
 }
 
-/// Reads a transaction at once, and then in slices between which the store changes.
+/// Reads a transaction at once. Then it reads that and two ranges from views, while the store changes.
 fn read_something(node: &mut Node, model: &mut Model, dice: &mut Dice) {
     let txn = dice.txn(1);
     let txn = dice.reading(txn);
     let expected = model.txn(&txn);
-    assert_eq!(node.ask(&Query::Txn(txn.clone())), expected, "{txn:?}");
-    let between = |node: &mut Node| match dice.0.random_range(0..16) {
-        0 => write_something(node, model, dice),
-        1 => _ = node.count_block(),
+    for query in [Query::Txn(txn.clone()), Query::ShortTxn(txn.clone())] {
+        let reply = node.ask(&query);
+        assert!(
+            reply == expected || matches!(query, Query::ShortTxn(_)) && reply == Err(Failure::TooMuchWork),
+            "{txn:?}"
+        );
+    }
+    assert_eq!(node.long_txn(&txn, |node| disturb(node, model, dice)), expected, "{txn:?}");
+    let page = Range { revision: dice.revision(), limit: dice.pick(&[0, 1, 2, 5]), ..Range::of(dice.keys()) };
+    for range in [dice.range(), page] {
+        let expected = model.at(range.revision).map(|keys| read(keys, &range));
+        assert_eq!(node.long_range(&range, |node| disturb(node, model, dice)), expected, "{range:?}");
+    }
+}
+
+/// Now and then does what must not concern a read from a view.
+fn disturb(node: &mut Node, model: &mut Model, dice: &mut Dice) {
+    match dice.0.random_range(0..1000) {
+        0..40 => write_something(node, model, dice),
+        40..100 => _ = node.count_block(),
+        100..106 => {
+            write_something(node, model, dice);
+            node.store.flush().unwrap();
+        }
+        106 => {
+            write_something(node, model, dice);
+            let revision = model.revision();
+            if node.write::<()>(&Command::Compact { revision }).is_ok() {
+                model.compacted = revision;
+            }
+            node.sweep(true);
+        }
+        107 => {
+            let snapshot = node.snapshot();
+            node.restore(&snapshot);
+        }
         _ => {}
-    };
-    assert_eq!(node.read_in_slices(&txn, between), expected, "{txn:?}");
+    }
 }
 
 fn write_something(node: &mut Node, model: &mut Model, dice: &mut Dice) {
@@ -584,7 +653,7 @@ fn a_transaction_that_touches_too_much_changes_nothing_and_one_with_too_long_a_r
         Err(Failure::RangeTooLarge)
     );
     assert_eq!(node.keys(), ["large"]);
-    assert_eq!(node.read_in_slices(&all(vec![read.clone(); 15]), |_| {}), Err(Failure::ReplyTooLarge));
+    assert_eq!(node.long_txn(&all(vec![read.clone(); 15]), |_| {}), Err(Failure::ReplyTooLarge));
     let success = [vec![read; 15], vec![put]].concat();
     assert_eq!(node.write::<TxnReply>(&Command::Txn(Txn { success, ..Txn::default() })), Err(Failure::ReplyTooLarge));
     assert_eq!(node.keys(), ["large", "new"]);
@@ -595,7 +664,7 @@ fn a_query_cannot_write() {
     let mut node = Node::with_history();
     let nested = Txn { failure: vec![Op::Txn(Txn::of(Op::Put(Put::new("key", ""))))], ..Txn::default() };
     assert_eq!(node.ask::<TxnReply>(&Query::Txn(nested)), Err(Failure::Malformed));
-    assert_eq!(node.read_in_slices(&Txn::of(delete(KeyRange::ALL)), |_| {}), Err(Failure::Malformed));
+    assert_eq!(node.long_txn(&Txn::of(delete(KeyRange::ALL)), |_| {}), Err(Failure::Malformed));
 }
 
 #[test]
@@ -691,7 +760,7 @@ fn a_transaction_passes_deleted_keys_once_however_many_of_its_ranges_cover_them(
 }
 
 #[test]
-fn a_transaction_in_slices_passes_the_deleted_keys_at_the_start_of_its_ranges_once() {
+fn a_long_read_passes_the_deleted_keys_at_the_start_of_its_ranges_once() {
     const KEYS: u16 = 2000;
     let mut node = Node::with_history();
     node.fill(b'q', KEYS, b"");
@@ -700,13 +769,13 @@ fn a_transaction_in_slices_passes_the_deleted_keys_at_the_start_of_its_ranges_on
     let is_empty = Compare::new(KeyRange::prefix(b"q"), Field::Version, Relation::Equal, 0);
     let first = Op::Range(Range { limit: 1, ..Range::of(KeyRange::ALL) });
     let before = deleted_keys_passed();
-    let reply = node.read_in_slices(&Txn { compare: vec![is_empty; 100], ..all(vec![first; 100]) }, |_| {}).unwrap();
+    let reply = node.long_txn(&Txn { compare: vec![is_empty; 100], ..all(vec![first; 100]) }, |_| {}).unwrap();
     assert_eq!(reply.found(99).unwrap().key, "r");
     assert_eq!(deleted_keys_passed() - before, 2 * u64::from(KEYS));
 }
 
 #[test]
-fn a_gap_is_only_where_the_revision_of_a_transaction_in_slices_has_no_key() {
+fn a_gap_is_only_where_the_revision_of_a_long_read_has_no_key() {
     let mut node = Node::with_history();
     for key in ["a", "b", "c"] {
         node.put(key, 0);
@@ -715,7 +784,7 @@ fn a_gap_is_only_where_the_revision_of_a_transaction_in_slices_has_no_key() {
     let present = Range::of(KeyRange::ALL);
     let newest = Range { mod_revisions: [4, 0], ..present.clone() };
     let older = Range { revision: 4, ..present.clone() };
-    let reply = node.read_in_slices(&all([newest, present, older].map(Op::Range).into()), |_| {}).unwrap();
+    let reply = node.long_txn(&all([newest, present, older].map(Op::Range).into()), |_| {}).unwrap();
     assert_eq!([0, 1, 2].map(|at| reply.found(at).unwrap().key.clone()), ["c", "b", "a"]);
 }
 
@@ -738,8 +807,8 @@ fn too_much_work_is_refused_in_a_query_and_never_in_an_entry() {
     let (some, many) = (all(vec![count.clone()]), all(vec![count.clone(); 120]));
     assert_eq!(node.ask::<TxnReply>(&Query::Txn(some.clone())), Err(Failure::TooMuchWork));
     assert_eq!(node.ask::<Cost>(&Query::Cost { txn: some.clone(), is_brief: true }), Err(Failure::TooMuchWork));
-    assert!(node.read_in_slices(&some, |_| {}).is_ok() && node.cost(&some).is_ok());
-    assert_eq!(node.read_in_slices(&many, |_| {}), Err(Failure::TooMuchWork));
+    assert!(node.long_txn(&some, |_| {}).is_ok() && node.cost(&some).is_ok());
+    assert_eq!(node.long_txn(&many, |_| {}), Err(Failure::TooMuchWork));
     assert_eq!(node.cost(&many), Err(Failure::TooMuchWork));
     let then_delete = all([many.success, vec![delete(KeyRange::ALL)]].concat());
     assert_eq!(node.write::<TxnReply>(&Command::Txn(then_delete)), Err(Failure::ReplyTooLarge));

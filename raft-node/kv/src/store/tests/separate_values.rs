@@ -165,7 +165,8 @@ fn counts_pages_puts_and_deletes_read_no_value_that_they_do_not_return() {
         let mut counters = PerfContext::default();
         counters.reset();
         request(&mut node);
-        (counters.metric(PerfMetric::GetReadBytes) + counters.metric(PerfMetric::IterReadBytes)) as usize / VALUE
+        let ways = [PerfMetric::GetReadBytes, PerfMetric::MultigetReadBytes, PerfMetric::IterReadBytes];
+        ways.into_iter().map(|way| counters.metric(way)).sum::<u64>() as usize / VALUE
     };
     let range = Range::of(KeyRange::ALL);
     // The records of all keys are as long as one value, and a delete passes them twice.
@@ -177,10 +178,32 @@ fn counts_pages_puts_and_deletes_read_no_value_that_they_do_not_return() {
         (Range { limit: 5, descending: true, ..range.clone() }, 12),
     ] {
         assert!(values_read(&|node| drop(node.read(&range))) <= most, "{range:?}");
+        assert!(values_read(&|node| drop(node.long_range(&range, |_| {}))) <= most, "{range:?}");
     }
     assert!(values_read(&|node| drop(node.read(&range))) >= 100);
     assert_eq!(values_read(&|node| node.fill(b'k', 50, b"new")), 0);
     assert!(values_read(&|node| write(node, Txn::of(delete(KeyRange::ALL))).unwrap()) <= 2);
+}
+
+#[test]
+fn a_range_reads_its_values_in_batches_and_looks_a_changed_key_up_once() {
+    const KEYS: u16 = 96;
+    const VALUE: u64 = 1000;
+    let mut node = upgraded();
+    node.fill(b'k', KEYS, &noise(VALUE as usize));
+    let old = node.state().revision;
+    node.fill(b'k', KEYS, &noise(VALUE as usize));
+    node.store.flush().unwrap();
+    set_perf_stats(PerfStatsLevel::EnableCount);
+    let mut bytes_read = |revision| {
+        let mut counters = PerfContext::default();
+        counters.reset();
+        node.long_range(&Range { revision, ..Range::of(KeyRange::ALL) }, |_| {}).unwrap();
+        [PerfMetric::GetReadBytes, PerfMetric::MultigetReadBytes].map(|way| counters.metric(way) / u64::from(KEYS))
+    };
+    // A record has 8 bytes before its value, and 32 once its key has been put again.
+    assert_eq!(bytes_read(0), [0, 32 + VALUE]);
+    assert_eq!(bytes_read(old), [8 + VALUE, 0]);
 }
 
 #[test]

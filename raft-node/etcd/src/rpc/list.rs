@@ -1,0 +1,209 @@
+//! The reply to a range. Its keys are encoded as they are read, into the pieces that are sent.
+
+use bytes::Bytes;
+use futures_util::stream::{self, StreamExt as _};
+use hyper::body::Frame;
+use prost::{Message as _, encode_length_delimiter, length_delimiter_len};
+use raft_node_etcd_proto::etcdserverpb::RangeResponse;
+use raft_node_etcd_proto::mvccpb;
+use raft_node_kv::commands::KeyValue;
+use raft_node_kv::service::Sink;
+use tonic::Code;
+
+use super::format::{Format, Response, put_prefix};
+use super::reply::{Reply, Unsent, forced};
+use crate::api::Client;
+use crate::base::budget::Charge;
+use crate::base::convert;
+use crate::base::errors::Status;
+
+/// Size of a piece, unless a key needs more. An allocator would ask the kernel anew for each much larger one.
+const PIECE_BYTES: usize = 64 << 10;
+/// Pieces after which a client that reads quickly lets other calls run.
+const PIECES_AT_ONCE: usize = 4;
+/// Memory of the keys up to which a list in JSON is one document with a known length.
+const DOCUMENT_BYTES: usize = 256 << 10;
+
+/// The bytes with which the fields `RangeResponse.kvs` and `KeyValue.value` begin in protobuf.
+const KVS_TAG: u8 = 2 << 3 | 2;
+const VALUE_TAG: u8 = 5 << 3 | 2;
+
+/// Keys in protobuf. Each piece is a `RangeResponse` with only keys, and messages that follow each other are read as one.
+#[derive(Default)]
+pub(crate) struct Encoded {
+    pieces: Vec<Vec<u8>>,
+    pub(crate) keys: u64,
+    pub(crate) last_key: Bytes,
+}
+
+impl Sink for Encoded {
+    fn push(&mut self, item: KeyValue, value: &[u8]) {
+        let after = mvccpb::KeyValue { lease: item.lease, ..Default::default() };
+        let before = mvccpb::KeyValue { lease: 0, ..convert::key_value(item) };
+        let field_len = |length: usize| 1 + length_delimiter_len(length) + length;
+        let length =
+            before.encoded_len() + after.encoded_len() + if value.is_empty() { 0 } else { field_len(value.len()) };
+        let piece = self.piece_for(field_len(length));
+        // A vector grows, so no encoding can fail.
+        piece.push(KVS_TAG);
+        let _ = encode_length_delimiter(length, piece);
+        let _ = before.encode(piece);
+        if !value.is_empty() {
+            piece.push(VALUE_TAG);
+            let _ = encode_length_delimiter(value.len(), piece);
+            piece.extend_from_slice(value);
+        }
+        let _ = after.encode(piece);
+        self.keys += 1;
+        self.last_key = before.key;
+    }
+}
+
+impl Encoded {
+    /// A piece that takes so many bytes without growing.
+    fn piece_for(&mut self, bytes: usize) -> &mut Vec<u8> {
+        if self.pieces.last().is_none_or(|last| last.len() + bytes > PIECE_BYTES) {
+            if let Some(last) = self.pieces.last_mut() {
+                last.shrink_to_fit();
+            }
+            self.pieces.push(Vec::with_capacity(bytes.max(PIECE_BYTES)));
+        }
+        let last = self.pieces.len() - 1;
+        &mut self.pieces[last]
+    }
+}
+
+fn decode(piece: Vec<u8>) -> Vec<mvccpb::KeyValue> {
+    // This module has encoded it.
+    RangeResponse::decode(Bytes::from(piece)).unwrap_or_default().kvs
+}
+
+pub(crate) struct List {
+    /// Has the key if only one was asked for.
+    pub(crate) response: RangeResponse,
+    /// The keys of any other range.
+    pub(crate) encoded: Encoded,
+    /// Counts these, unless they are few.
+    pub(crate) charge: Option<Charge>,
+}
+
+impl Reply for List {
+    async fn into_response(self, client: &Client, format: Format) -> Result<Response, Unsent> {
+        let List { mut response, encoded: Encoded { pieces, .. }, mut charge } = self;
+        let is_short = charge.as_ref().is_none_or(|charge| charge.bytes() <= DOCUMENT_BYTES);
+        if pieces.is_empty() || format == Format::Json && is_short {
+            drop(charge);
+            response.kvs.extend(pieces.into_iter().flat_map(decode));
+            return response.into_response(client, format).await;
+        }
+        let is_one_frame = is_short && matches!(&pieces[..], [only] if only.len() <= PIECE_BYTES);
+        let pieces = Pieces::new(format, &response, pieces);
+        if is_one_frame {
+            return Ok(format.success(forced(&client.buffered, pieces.collect::<Vec<_>>().concat())));
+        }
+        let budget = client.buffered.clone();
+        let frames = stream::iter(pieces.enumerate()).then(move |(number, piece)| {
+            if let Some(charge) = &mut charge {
+                charge.release(piece.len());
+            }
+            let frame = Frame::data(forced(&budget, piece));
+            async move {
+                if (number + 1) % PIECES_AT_ONCE == 0 {
+                    tokio::task::yield_now().await;
+                }
+                frame
+            }
+        });
+        Ok(format.respond(frames.chain(stream::iter(format.end(&Status::new(Code::Ok, ""))))))
+    }
+}
+
+/// The parts of a list in the format of its call. JSON is written while the client reads, and so is never in memory whole.
+struct Pieces {
+    format: Format,
+    /// What comes before the keys, and after them.
+    before: Option<Vec<u8>>,
+    after: Option<Vec<u8>>,
+    keys: std::vec::IntoIter<Vec<u8>>,
+}
+
+impl Pieces {
+    /// The response lacks its keys, of which there must be one at least.
+    fn new(format: Format, response: &RangeResponse, keys: Vec<Vec<u8>>) -> Self {
+        let (before, after) = match format {
+            Format::Grpc => {
+                let head = RangeResponse { header: response.header, ..RangeResponse::default() };
+                let tail = RangeResponse { header: None, ..response.clone() };
+                let mut before = Vec::new();
+                put_prefix(&mut before, response.encoded_len() + keys.iter().map(Vec::len).sum::<usize>());
+                before.extend(head.encode_to_vec());
+                (before, tail.encode_to_vec())
+            }
+            // The keys take the place of an empty one.
+            Format::Json => {
+                let outline = RangeResponse { kvs: vec![mvccpb::KeyValue::default()], ..response.clone() };
+                let outline = serde_json::to_string(&outline).unwrap_or_default();
+                let (head, tail) = outline.rsplit_once("{}").unwrap_or_default();
+                (head.into(), tail.into())
+            }
+        };
+        Pieces { format, before: Some(before), after: Some(after), keys: keys.into_iter() }
+    }
+}
+
+impl Iterator for Pieces {
+    type Item = Vec<u8>;
+
+    fn next(&mut self) -> Option<Vec<u8>> {
+        if let Some(before) = self.before.take() {
+            return Some(before);
+        }
+        let Some(piece) = self.keys.next() else { return self.after.take().filter(|after| !after.is_empty()) };
+        if self.format == Format::Grpc {
+            return Some(piece);
+        }
+        let mut text = Vec::with_capacity(2 * piece.len());
+        for item in decode(piece) {
+            // A key has no enum, so its encoding cannot fail.
+            let _ = serde_json::to_writer(&mut text, &item);
+            text.push(b',');
+        }
+        if self.keys.as_slice().is_empty() {
+            text.pop();
+        }
+        Some(text)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use raft_node_etcd_proto::etcdserverpb::ResponseHeader;
+
+    use super::*;
+
+    #[test]
+    fn the_pieces_of_a_list_add_up_to_its_encoding() {
+        let item = |number: usize| KeyValue {
+            key: "k".into(),
+            value: vec![7; [0, 1, 200, 50_000, 100_000][number % 5]].into(),
+            create_revision: 3,
+            mod_revision: 1 << 40,
+            version: 1,
+            lease: [0, -1, 7][number % 3],
+        };
+        for (format, keys, more) in
+            [(Format::Grpc, 1, false), (Format::Grpc, 20, true), (Format::Json, 1, false), (Format::Json, 20, true)]
+        {
+            let mut encoded = Encoded::default();
+            for number in 0..keys {
+                encoded.push(KeyValue { value: Bytes::new(), ..item(number) }, &item(number).value);
+            }
+            let header = Some(ResponseHeader { revision: 9, ..Default::default() });
+            let mut response = RangeResponse { header, kvs: Vec::new(), more, count: 20 };
+            let pieces: Vec<_> = Pieces::new(format, &response, encoded.pieces).collect();
+            assert!(pieces.iter().all(|piece| piece.len() < 3 * PIECE_BYTES));
+            response.kvs = (0..keys).map(item).map(convert::key_value).collect();
+            assert!(pieces.concat() == format.encode(&response, response.encoded_len()), "{format:?}, {keys}");
+        }
+    }
+}

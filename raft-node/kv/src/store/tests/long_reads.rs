@@ -1,0 +1,150 @@
+//! Reads that the store hands over to other threads. The model test has their replies in general.
+
+use std::sync::mpsc::channel;
+use std::thread;
+
+use super::revisions::{Node, all, delete, numbered};
+use crate::base::readers::{Halt, Size};
+use crate::commands::{Command, Failure, Field, KeyRange, KeyValue, Op, Put, Query, Range, Txn, TxnReply};
+
+const KEYS: u16 = 100;
+
+fn filled() -> Node {
+    let mut node = Node::with_history();
+    node.upgrade();
+    node.fill(b'k', KEYS, b"old");
+    node
+}
+
+fn everything() -> Range {
+    Range::of(KeyRange::ALL)
+}
+
+#[test]
+fn two_long_ranges_and_a_write_proceed_at_the_same_time() {
+    let mut node = filled();
+    let expected = node.read(&everything()).unwrap().items;
+    let (is_midway, midway) = channel();
+    let readers = [(); 2].map(|()| {
+        let read = node.hand_over(&Txn::of(Op::Range(everything()))).unwrap();
+        let (resume, is_resumed) = channel::<()>();
+        let is_midway = is_midway.clone();
+        let reader = thread::spawn(move || {
+            let mut items: Vec<KeyValue> = Vec::new();
+            let mut pause = Some((is_midway, is_resumed));
+            let mut allow = |size: Size| {
+                if let Some((is_midway, is_resumed)) = pause.take_if(|_| size.keys > usize::from(KEYS / 2)) {
+                    is_midway.send(()).unwrap();
+                    let _ = is_resumed.recv();
+                }
+                true
+            };
+            read.range(&mut items, &mut allow).unwrap();
+            items
+        });
+        (resume, reader)
+    });
+    drop(is_midway);
+    assert_eq!(midway.iter().take(2).count(), 2);
+    node.fill(b'k', KEYS, b"new");
+    for (resume, reader) in readers {
+        drop(resume);
+        assert_eq!(reader.join().unwrap(), expected);
+    }
+}
+
+#[test]
+fn a_read_outlasts_the_removal_of_all_that_it_reads() {
+    for (is_flushed, is_restored) in [(false, false), (true, false), (true, true)] {
+        let mut node = filled();
+        let old = node.state().revision;
+        node.fill(b'k', KEYS, b"new");
+        if is_flushed {
+            node.store.flush().unwrap();
+        }
+        let part = KeyRange { start: numbered(b'k', 1), end: numbered(b'k', 30) };
+        let ranges = [KeyRange::ALL, part, KeyRange::one(numbered(b'k', 7))];
+        let ranges =
+            ranges.into_iter().flat_map(|keys| [0, old].map(|at| Range { revision: at, ..Range::of(keys.clone()) }));
+        let txn = all(ranges.map(Op::Range).collect());
+        let expected: TxnReply = node.ask(&Query::Txn(txn.clone())).unwrap();
+        let read = node.hand_over(&txn).unwrap();
+        assert!(!node.store.backend.is_flushing());
+        if is_restored {
+            node.restore(&Node::with_history().snapshot());
+        } else {
+            node.write::<TxnReply>(&Command::Txn(Txn::of(delete(KeyRange::ALL)))).unwrap();
+            node.put("later", 0);
+            let revision = node.state().revision;
+            node.write::<()>(&Command::Compact { revision }).unwrap();
+            node.sweep(true);
+        }
+        assert_eq!(read.txn(&mut |_| true).unwrap(), expected);
+    }
+}
+
+/// The sweep's deletions are in the active buffer, and the database still has the first change.
+#[test]
+fn an_old_range_takes_no_value_from_a_change_that_was_swept() {
+    let mut node = filled();
+    node.store.flush().unwrap();
+    for value in ["swept", "wanted"] {
+        node.write::<TxnReply>(&Command::Put(Put::new(numbered(b'k', 0), value))).unwrap();
+    }
+    node.put("other", 0);
+    let revision = node.state().revision;
+    node.write::<()>(&Command::Compact { revision }).unwrap();
+    node.sweep(false);
+    node.fill(b'k', 1, b"later");
+    let range = Range { revision, ..everything() };
+    assert_eq!(node.read(&range).unwrap().items[0].value, "wanted");
+    assert_eq!(node.long_range(&range, |_| {}).unwrap().items[0].value, "wanted");
+}
+
+#[test]
+fn a_store_that_is_closed_ends_its_reads_and_waits_for_them() {
+    let mut node = filled();
+    let read = node.hand_over(&Txn::of(Op::Range(everything()))).unwrap();
+    let reader = thread::spawn(move || {
+        loop {
+            if let Err(halt) = read.txn(&mut |_| true) {
+                return halt;
+            }
+        }
+    });
+    // Opening fails while anybody has the database.
+    node.crash();
+    assert!(matches!(reader.join().unwrap(), Halt::Abandoned));
+}
+
+#[test]
+fn values_count_before_they_are_read_and_only_those_of_the_reply() {
+    let mut node = filled();
+    node.fill(b'k', 20, &[7; 1000]);
+    let newest = Range { limit: 10, sort_by: Field::ModRevision, descending: true, ..everything() };
+    let read = node.hand_over(&Txn::of(Op::Range(newest))).unwrap();
+    let mut items = Vec::new();
+    assert!(matches!(read.range(&mut items, &mut |size| size.bytes < 10_030), Err(Halt::Abandoned)));
+    assert!(items.is_empty());
+    read.range(&mut items, &mut |size| size.bytes <= 10_030).unwrap();
+    assert_eq!(items.len(), 10);
+}
+
+#[test]
+fn the_store_itself_answers_only_short_reads() {
+    let mut node = filled();
+    node.put("later", 0);
+    let page = |limit, revision| Txn::of(Op::Range(Range { revision, limit, ..everything() }));
+    let get = Op::Range(Range::of(KeyRange::one("absent")));
+    while node.count_block() {}
+    for (txn, is_short) in [
+        (page(5, 0), true),
+        (page(50, 0), false),
+        (page(5, 2), false),
+        (all(vec![get.clone(); 4]), true),
+        (all(vec![get; 17]), false),
+    ] {
+        let refusal = node.ask::<TxnReply>(&Query::ShortTxn(txn.clone())).err();
+        assert_eq!(refusal, (!is_short).then_some(Failure::TooMuchWork), "{txn:?}");
+    }
+}
