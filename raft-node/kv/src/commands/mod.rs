@@ -14,6 +14,7 @@ mod leases;
 mod members;
 mod range;
 pub mod request;
+mod sharing;
 mod txn;
 
 use std::collections::BTreeMap;
@@ -31,6 +32,7 @@ pub use range::{Field, KeyRange, KeyValue, Range, RangeReply, Reading, Slice};
 pub use request::Request;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
+pub(crate) use sharing::sharing;
 pub use txn::{Compare, MAX_DEPTH, MAX_OPERATIONS, MAX_TOTAL, Op, OpReply, Put, Relation, Txn, TxnReply};
 
 /// The first byte of every message here. No native command, query, reply or answer begins with it.

@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use serde::{Deserialize, Deserializer, Serialize, de};
 
+use super::sharing::shared_or_copied;
 use super::{Failure, Field, KeyRange, KeySet, KeyValue, Range, RangeReply};
 use crate::{MAX_KEY_BYTES, MAX_VALUE_BYTES};
 
@@ -78,6 +79,7 @@ pub enum Op {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Put {
     pub key: Bytes,
+    #[serde(deserialize_with = "shared_or_copied")]
     pub value: Bytes,
     /// 0: none, also if the key has had one.
     pub lease: i64,

@@ -89,7 +89,7 @@ impl GroupService for KvService {
 impl KvService {
     fn handle_write(self: &Arc<Self>, name: &str, encoded: &Bytes) -> Result<Handled, Response> {
         let is_client = is_client(name);
-        let decoded = match Decoded::of(encoded) {
+        let decoded = match commands::sharing(encoded, || Some(encoded.clone()), || Decoded::of(encoded)) {
             Ok(decoded) => Some(decoded),
             Err(failure) if is_client => return Err(bad_request(failure)),
             // Members also forward the commands for users and roles.

@@ -366,7 +366,7 @@ impl StateMachine for KvStore {
                 let next = ahead.by_ref().take(AT_ONCE);
                 self.backend.prefetch_for_writes(next.filter_map(|entry| lookup::key_of_command(entry.payload)));
             }
-            if let Some(id) = self.apply_entry(&entry, replies)? {
+            if let Some(id) = sharing(entries, &entry, || self.apply_entry(&entry, replies))? {
                 self.begin_checksum(id, entry.id())?;
                 before = self.backend.fill();
             }
@@ -401,7 +401,7 @@ impl StateMachine for KvStore {
                 let mut commands = entries.iter().filter(|entry| entry.kind == EntryKind::Command);
                 (entries.len() <= PROMPT_WITH_HISTORY || !self.mvcc.is_on())
                     && !self.backend.may_delay(entries.len(), entries.byte_len())
-                    && commands.all(|entry| self.is_at_hand(entry.payload))
+                    && commands.all(|entry| sharing(entries, &entry, || self.is_at_hand(entry.payload)))
             }
             Work::Query(_) => false,
         }
@@ -469,6 +469,13 @@ impl StateMachine for KvStore {
     fn query(&mut self, query: &[u8], answer: &mut BytesMut) -> Result<(), KvError> {
         self.answer(query, Reach::Disk, answer).map(drop)
     }
+}
+
+/// Runs `work`, which decodes one of these entries without a copy of its large values.
+#[inline]
+fn sharing<T>(entries: &Entries, entry: &EntryRef<'_>, work: impl FnOnce() -> T) -> T {
+    let owned = || entries.segments().iter().find_map(|segment| segment.payload(entry.index));
+    commands::sharing(entry.payload, owned, work)
 }
 
 /// Whether a snapshot's item under a tag can be decoded.

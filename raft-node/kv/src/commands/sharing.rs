@@ -1,0 +1,62 @@
+//! Decoding the large values of puts without a copy. Each node decodes a command several times.
+//!
+//! A decoder sees only a slice. So whoever owns the bytes of a command leaves them on its thread for a while.
+
+use std::cell::RefCell;
+
+use bytes::Bytes;
+use serde::{Deserialize as _, Deserializer};
+
+/// A shorter value is copied faster than it is shared.
+const LEAST_SHARED: usize = 4 << 10;
+
+thread_local! {
+    static SHARED: RefCell<Option<Bytes>> = const { RefCell::new(None) };
+}
+
+/// Runs `work`, in which the large values that are decoded from `encoded` keep its memory alive. `owned` gives the same
+/// bytes with their owner.
+#[inline]
+pub(crate) fn sharing<T>(encoded: &[u8], owned: impl FnOnce() -> Option<Bytes>, work: impl FnOnce() -> T) -> T {
+    let outer = (encoded.len() >= LEAST_SHARED).then(|| SHARED.replace(owned()));
+    let outcome = work();
+    if let Some(outer) = outer {
+        SHARED.set(outer);
+    }
+    outcome
+}
+
+pub(super) fn shared_or_copied<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Bytes, D::Error> {
+    let value = <&[u8]>::deserialize(deserializer)?;
+    if value.len() < LEAST_SHARED {
+        return Ok(Bytes::copy_from_slice(value));
+    }
+    let has_value = |shared: &&Bytes| {
+        let (whole, part) = (shared.as_ptr_range(), value.as_ptr_range());
+        whole.start <= part.start && part.end <= whole.end
+    };
+    let shared = SHARED.with_borrow(|shared| shared.as_ref().filter(has_value).map(|shared| shared.slice_ref(value)));
+    Ok(shared.unwrap_or_else(|| Bytes::copy_from_slice(value)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::commands::{Put, decode, encode};
+
+    #[test]
+    fn only_large_values_of_the_shared_bytes_are_not_copied() {
+        for (length, is_large) in [(LEAST_SHARED - 1, false), (LEAST_SHARED, true)] {
+            let put = Put::new("key", vec![7; length]);
+            let [encoded, other] = [(); 2].map(|()| encode(&put));
+            let is_shared = |bytes: &Bytes| {
+                let decoded: Put = decode(bytes).unwrap();
+                assert_eq!(decoded, put);
+                bytes.as_ptr_range().contains(&decoded.value.as_ptr())
+            };
+            let within = sharing(&encoded, || Some(encoded.clone()), || [is_shared(&encoded), is_shared(&other)]);
+            assert_eq!(within, [is_large, false]);
+            assert!(!is_shared(&encoded));
+        }
+    }
+}
