@@ -25,8 +25,19 @@ fn net_imports_point_one_way() {
 
 #[test]
 fn runtime_imports_point_one_way() {
-    let layers =
-        ["base", "snapshot", "workers", "peers", "founding", "handle", "event_loop", "node", "server", "fuzzing"];
+    let layers = [
+        "base",
+        "snapshot",
+        "workers",
+        "peers",
+        "founding",
+        "handle",
+        "event_loop",
+        "node_handle",
+        "server",
+        "node",
+        "fuzzing",
+    ];
     check("raft-node/runtime", &layers);
 }
 

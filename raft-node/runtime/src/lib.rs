@@ -21,9 +21,11 @@ mod handle;
 
 mod event_loop;
 
-mod node;
+mod node_handle;
 
 pub mod server;
+
+mod node;
 
 #[cfg(feature = "fuzzing")]
 #[doc(hidden)]
@@ -43,13 +45,13 @@ pub use base::state::RaftState;
 pub use base::timings::{Stage, StageTimes, Timings};
 pub use event_loop::control::GroupStatus;
 pub use handle::Raft;
-pub use node::Node;
 pub use node::backup::{Backup, back_up};
 pub use node::builder::Builder;
-pub use node::group_options::GroupOptions;
 pub use node::node_builder::NodeBuilder;
 pub use node::recover::Survivor;
 pub use node::shortfall::Shortfall;
+pub use node_handle::Node;
+pub use node_handle::group_options::GroupOptions;
 pub use peers::status::{Refusal, Standing};
 pub use raft_node_api::{
     Consistency, Cut, MemberInfo, Replies, RestoreError, Staged, Stager, StateMachine, Work, conformance, sessions,

@@ -9,14 +9,15 @@ use raft_node_api::StateMachine;
 use raft_storage::{Pace, Storage};
 use tokio::sync::mpsc;
 
-use super::group_options::GroupOptions;
 use super::launch::{ClientService, Start, node_settings};
 use super::node_builder::NodeBuilder;
+use super::scrub;
 use super::survey::Surveyor;
-use super::{Node, scrub};
 use crate::base::advice::Advice;
 use crate::base::error::StartError;
 use crate::handle::Raft;
+use crate::node_handle::Node;
+use crate::node_handle::group_options::GroupOptions;
 use crate::snapshot::policy::SnapshotPolicy;
 
 /// Collects what a node with one group needs. [`Raft::builder`] makes one. For many groups there is [`Node::builder`].

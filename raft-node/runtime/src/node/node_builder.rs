@@ -10,13 +10,14 @@ use raft_node_api::StateMachine;
 use raft_storage::Storage;
 use tokio::sync::{Semaphore, mpsc};
 
-use super::group_options::GroupOptions;
 use super::home::{self, Home, OpenMachine};
 use super::launch::{self, ClientService, Start, node_settings};
-use super::{Node, scrub};
+use super::scrub;
 use crate::base::error::StartError;
 use crate::event_loop::host::Host;
 use crate::event_loop::wiring::Ends;
+use crate::node_handle::Node;
+use crate::node_handle::group_options::GroupOptions;
 
 /// Most groups that are opened at the same time.
 const OPENED_AT_A_TIME: usize = 32;

@@ -8,7 +8,7 @@ use raft_core::{GroupId, NodeId};
 use rand::Rng;
 
 use crate::handle::Raft;
-use crate::node::Node;
+use crate::node_handle::Node;
 
 /// Up to so many known groups, all are checked for having stopped whenever one is added.
 const SWEPT: usize = 16;

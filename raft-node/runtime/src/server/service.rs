@@ -26,7 +26,7 @@ use crate::base::error::{SnapshotError, TransferFailure};
 use crate::base::reply::{ReplySink as _, RequestError, Responder};
 use crate::base::request::{Proposal, ReadRequest};
 use crate::handle::Raft;
-use crate::node::Node;
+use crate::node_handle::Node;
 
 /// How long a connection may wait for its turn to send a large request, before that request is refused. A client that
 /// hears nothing for half a second gives up the connection, with all other requests on it.

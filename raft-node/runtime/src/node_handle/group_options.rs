@@ -99,12 +99,12 @@ impl GroupOptions {
         self
     }
 
-    pub(super) fn joins(&self) -> bool {
+    pub(crate) fn joins(&self) -> bool {
         self.join
     }
 
     /// The settings of the protocol that a home group gets. The changes so far are made once, and their result is kept.
-    pub(super) fn home_config(&mut self, id: NodeId) -> Config {
+    pub(crate) fn home_config(&mut self, id: NodeId) -> Config {
         let mut config = defaults::config(id, GroupId::FIRST);
         std::mem::replace(&mut self.tune, Box::new(|_| {}))(&mut config);
         let kept = config.clone();
@@ -124,7 +124,7 @@ impl GroupOptions {
     }
 
     /// For the home group. It stays awake, because the rules of the founding id count on a lost leader being missed in time.
-    pub(super) fn plan_home(self, id: NodeId, peers: &BTreeMap<NodeId, String>) -> Plan {
+    pub(crate) fn plan_home(self, id: NodeId, peers: &BTreeMap<NodeId, String>) -> Plan {
         self.quiesce(false).plan_from(defaults::config(id, GroupId::FIRST), peers)
     }
 
