@@ -30,7 +30,7 @@ pub struct Builder<M> {
     /// A recovery or a restore asks no other node.
     is_forced: bool,
     options: GroupOptions,
-    clients: Option<ClientService<Node>>,
+    clients: Option<ClientService>,
     scrub: scrub::Settings,
 }
 

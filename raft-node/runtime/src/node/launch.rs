@@ -26,6 +26,7 @@ use crate::base::timings::Timings;
 use crate::event_loop::host::Host;
 use crate::event_loop::open::{self, Room};
 use crate::event_loop::wiring::{Ends, Parts, Site, wire};
+use crate::node_handle::Node;
 use crate::peers::admission::Doorkeeper;
 use crate::peers::status::Wait;
 use crate::workers::data_dir::{self, Monitor};
@@ -35,11 +36,14 @@ use crate::workers::new_cluster;
 /// Batches of messages that may wait for the loop before the transport stops reading.
 const INBOUND_QUEUE: usize = 1024;
 /// Client connections that may wait to be served.
-const CLIENT_QUEUE: usize = 64;
+pub(super) const CLIENT_QUEUE: usize = 64;
 
-/// Serves the clients of a node, through a handle.
-pub(crate) type ClientService<H> =
-    Box<dyn FnOnce(H, mpsc::Receiver<ClientConnection>) -> Pin<Box<dyn Future<Output = ()> + Send>> + Send>;
+/// Makes the node's handle, on its thread, and opens its home group.
+pub(super) type Begin<T> = Box<dyn FnOnce(&mut Host<T>, Ends) -> Result<Node, StartError> + Send>;
+
+/// Serves the clients of a node.
+pub(crate) type ClientService =
+    Box<dyn FnOnce(Node, mpsc::Receiver<ClientConnection>) -> Pin<Box<dyn Future<Output = ()> + Send>> + Send>;
 
 /// Settings of a node that do not concern a single group.
 #[derive(Default)]
@@ -59,8 +63,8 @@ pub(crate) struct Start {
     pub(crate) timings: bool,
     pub(crate) forwarding: bool,
     pub(crate) advice: &'static dyn Advice,
-    /// Whether a node with one group is to join a cluster. `None` for a node with many groups.
-    pub(crate) join: Option<bool>,
+    /// Whether the home group is to join a cluster. `None` for a node without a home group.
+    pub(crate) home_joins: Option<bool>,
 }
 
 /// Setters that both builders have. They fill `self.start`.
@@ -218,7 +222,7 @@ impl Start {
     /// Prepares a node with a log on the disk, and QUIC.
     pub(crate) fn quic(self) -> Result<Prepared<Store, QuicTransport>, StartError> {
         let site = self.site()?;
-        let join = self.join;
+        let join = self.home_joins;
         let Start { listen_at_each, forwarding, net: settings, .. } = self;
         let Start { cluster, data_dir, listen, tls, renewed_tls, storage: options, peers: elsewhere, .. } = self;
         let cluster = cluster.ok_or(StartError::Missing("identity"))?;
@@ -259,7 +263,8 @@ impl Start {
             (net.elsewhere, net.about) = (elsewhere, about);
             let room = Room { frame: net.limits.max_append_frame, queue: net.limits.append_queue_bytes };
             net.listen_at_each = listen_at_each;
-            net.forwarding = forwarding;
+            // Every node with a home group tells other nodes at least its status.
+            net.forwarding = forwarding || join.is_some();
             let transport = QuicTransport::bind(net, inbound, client_sender)?;
             if let Some(renewed) = renewed_tls {
                 tokio::spawn(renew(transport.certificates(), renewed));
@@ -333,18 +338,12 @@ fn members_on_disk(storage: &mut Store) -> Result<(BTreeMap<GroupId, Vec<NodeId>
     Ok((all, is_blank))
 }
 
-/// Starts a node on a thread of its own. `begin` makes the handle, and opens the group of a node that has only one.
-pub(crate) async fn launch<S, T, H, B>(
+/// Starts a node on a thread of its own.
+pub(crate) async fn launch<S: Storage, T: Transport + Send + 'static>(
     (site, open): Prepared<S, T>,
-    begin: B,
-    service: Option<ClientService<H>>,
-) -> Result<H, StartError>
-where
-    S: Storage,
-    T: Transport + Send + 'static,
-    H: Clone + Send + 'static,
-    B: FnOnce(&mut Host<T>, Ends) -> Result<H, StartError> + Send + 'static,
-{
+    begin: Begin<T>,
+    service: Option<ClientService>,
+) -> Result<Node, StartError> {
     let (ready, started) = oneshot::channel();
     let (claim, claimed) = oneshot::channel::<()>();
     std::thread::Builder::new().name(format!("raft-node-{}", site.id)).spawn(move || {
@@ -392,13 +391,10 @@ where
 }
 
 /// Starts a node as a task of this runtime.
-pub(crate) async fn launch_here<S, T, H, B>((site, open): Prepared<S, T>, begin: B) -> Result<H, StartError>
-where
-    S: Storage,
-    T: Transport + Send + 'static,
-    H: Clone + Send + 'static,
-    B: FnOnce(&mut Host<T>, Ends) -> Result<H, StartError> + Send + 'static,
-{
+pub(crate) async fn launch_here<S: Storage, T: Transport + Send + 'static>(
+    (site, open): Prepared<S, T>,
+    begin: Begin<T>,
+) -> Result<Node, StartError> {
     // This may wait for a disk.
     let wiring = tokio::task::spawn_blocking(move || wire(site, open()?, begin));
     let (wired, handle, _) = wiring.await.map_err(|_| StartError::Died)??;

@@ -11,13 +11,13 @@ use raft_storage::Storage;
 use tokio::sync::{Semaphore, mpsc};
 
 use super::home::{self, Home, OpenMachine};
-use super::launch::{self, ClientService, Start, node_settings};
+use super::launch::{self, Begin, CLIENT_QUEUE, ClientService, Start, node_settings};
 use super::scrub;
 use crate::base::error::StartError;
-use crate::event_loop::host::Host;
 use crate::event_loop::wiring::Ends;
 use crate::node_handle::Node;
 use crate::node_handle::group_options::GroupOptions;
+use crate::server::status_only;
 
 /// Most groups that are opened at the same time.
 const OPENED_AT_A_TIME: usize = 32;
@@ -28,7 +28,7 @@ const MAX_CACHED_BYTES: usize = 64 << 20;
 #[must_use = "a builder does nothing until it is started"]
 pub struct NodeBuilder {
     pub(super) start: Start,
-    pub(super) clients: Option<ClientService<Node>>,
+    pub(super) clients: Option<ClientService>,
     pub(super) scrub: scrub::Settings,
     /// No peer can reach this node, whatever its address is.
     pub(super) is_unreachable: bool,
@@ -52,9 +52,6 @@ impl Node {
         }
     }
 }
-
-/// Makes the node's handle, on its thread, and opens its home group.
-type Begin<T> = Box<dyn FnOnce(&mut Host<T>, Ends) -> Result<Node, StartError> + Send>;
 
 impl NodeBuilder {
     node_settings!();
@@ -130,6 +127,9 @@ impl NodeBuilder {
     /// Nothing is left running. The message says what to mend.
     pub async fn start(mut self) -> Result<Node, StartError> {
         let begin = self.begin()?;
+        if self.start.home_joins.is_some() && !self.start.forwarding {
+            self.clients = Some(telling_status(self.start.cluster.clone().unwrap_or_default(), self.clients));
+        }
         let node = launch::launch(self.start.quic()?, begin, self.clients).await?;
         if let Some(home) = node.home() {
             let unclaimed = Unclaimed(Some(&node));
@@ -218,12 +218,23 @@ impl NodeBuilder {
             }
             return Ok(None);
         };
-        self.start.join = Some(options.joins());
+        self.start.home_joins = Some(options.joins());
         let plan = options.plan_home(id, &self.start.peers);
         self.start.make_room(&plan.config);
         let is_reachable = !self.is_unreachable && self.start.listen.is_some_and(|listen| listen.port() != 0);
         Ok(Some(Home { machine, plan, scrub, is_reachable }))
     }
+}
+
+/// Puts a service that tells other nodes the status before the user's `service`, which gets only clients.
+fn telling_status(cluster: String, service: Option<ClientService>) -> ClientService {
+    Box::new(|node, connections| {
+        let (passed_on, clients) = mpsc::channel(CLIENT_QUEUE);
+        if let Some(service) = service {
+            tokio::spawn(service(node.clone(), clients));
+        }
+        Box::pin(status_only::run(node, cluster, connections, passed_on))
+    })
 }
 
 /// Stops a node if the caller gives up its start, and so never gets the handle.

@@ -7,6 +7,7 @@ mod readiness;
 mod served;
 mod service;
 mod sink;
+pub(crate) mod status_only;
 
 #[doc(hidden)]
 pub use checker::Checker;

@@ -2,9 +2,11 @@
 
 use std::fmt::Debug;
 
-use raft_node::{ConflictKind, NodeId, StartError};
+use raft_node::{ConflictKind, NodeId, Raft, StartError};
 
 use super::{ALL, builder, dir, found, notes, start, stop, wipe};
+use crate::groups::sleep::eventually;
+use crate::guest::Counter;
 use crate::replica::Site;
 
 #[track_caller]
@@ -70,4 +72,34 @@ async fn only_the_survivor_with_the_most_entries_is_recovered_and_only_one() {
     assert_eq!(notes(&one).await, ["old", "new"]);
     assert_eq!(conflict(recover(3).await), (ConflictKind::GoesOn, NodeId(1)));
     stop([one]).await;
+}
+
+/// Such nodes have no service for clients, and take no forwarded requests.
+#[tokio::test]
+async fn the_leader_of_a_cluster_from_raft_builder_is_found_too() {
+    let site = Site::new(3);
+    let builder = |id| {
+        let builder = Raft::builder(Counter::default()).identity(NodeId(id), "site").data_dir(dir(&site, id));
+        builder.listen(site.address(id).parse().unwrap()).tls(site.node_tls(id)).peers(site.addresses.clone())
+    };
+    let stop = async |raft: &Raft| {
+        raft.shutdown();
+        raft.stopped().await.unwrap();
+    };
+    let mut nodes = Vec::new();
+    for id in 1..=3 {
+        nodes.push(builder(id).start().await.unwrap());
+    }
+    eventually("node 3 has a state", async || (nodes[2].applied().await.unwrap().0 > 1).then_some(())).await;
+    let backup = site.dir.path().join("backup");
+    nodes[2].snapshot().await.unwrap();
+    raft_node::back_up(&dir(&site, 3), &backup).unwrap();
+    stop(&nodes[2]).await;
+
+    assert_eq!(conflict(builder(3).survivor_async().await.unwrap().recover_async().await).0, ConflictKind::Leads);
+    wipe(&site, &[3]);
+    assert_eq!(conflict(builder(3).restore_async(&backup).await).0, ConflictKind::LeadsOriginal);
+    for raft in &nodes[..2] {
+        stop(raft).await;
+    }
 }
