@@ -52,6 +52,7 @@ fn cluster_imports_point_one_way() {
 #[test]
 fn replica_imports_point_one_way() {
     let layers = [
+        "advice",
         "disk",
         "error",
         "format",

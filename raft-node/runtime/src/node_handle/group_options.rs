@@ -5,12 +5,12 @@ use std::time::Duration;
 
 use raft_core::{Config, GroupId, NodeId};
 
+#[cfg(doc)]
+use crate::Raft;
 use crate::base::defaults;
 use crate::event_loop::open::Plan;
 use crate::snapshot::policy::SnapshotPolicy;
 use crate::workers::writer::Begin;
-#[cfg(doc)]
-use crate::{NodeBuilder, Raft};
 
 /// How long nothing must happen in a group before it goes to sleep.
 const QUIESCE_AFTER: Duration = Duration::from_secs(1);
@@ -46,7 +46,7 @@ impl Default for GroupOptions {
 }
 
 impl GroupOptions {
-    /// Default settings. The founders are this node and all [peers](NodeBuilder::peers) of the node's configuration.
+    /// Default settings. The founders are this node and all [peers](crate::NodeBuilder::peers) of the node's configuration.
     ///
     /// A node without peers founds no group with these: say [`join`](Self::join), or name the node in
     /// [`founders`](Self::founders). A group that is on the disk opens either way.
@@ -58,8 +58,8 @@ impl GroupOptions {
     /// different founders are separate groups, and refuse each other's entries.
     ///
     /// They are stored when the group is first opened; from then on the membership is in the group's log. Their
-    /// addresses are those of [`NodeBuilder::peers`]. A node that is not among these peers, because it was started
-    /// later than this one, cannot be a founder: let it [join](Self::join).
+    /// addresses are those of [`NodeBuilder::peers`](crate::NodeBuilder::peers). A node that is not among these peers,
+    /// because it was started later than this one, cannot be a founder: let it [join](Self::join).
     pub fn founders(mut self, founders: impl IntoIterator<Item = NodeId>) -> Self {
         self.founders = Some(founders.into_iter().collect());
         self

@@ -13,8 +13,6 @@ use tokio::sync::mpsc::{self, UnboundedSender};
 use tokio::sync::{Semaphore, oneshot, watch};
 
 use self::group_options::GroupOptions;
-#[cfg(doc)]
-use crate::NodeBuilder;
 use crate::base::error::{Fatal, GroupError, StartError};
 use crate::base::metrics::Metrics;
 use crate::base::request::{Stopped, wait_for_end};
@@ -116,7 +114,7 @@ impl Node {
         self.id
     }
 
-    /// The node's [home group](NodeBuilder::home_group), if it has one. Its [`shutdown`](Raft::shutdown) and
+    /// The node's [home group](crate::NodeBuilder::home_group), if it has one. Its [`shutdown`](Raft::shutdown) and
     /// [`stopped`](Raft::stopped) are those of the node.
     pub fn home(&self) -> Option<&Raft> {
         self.home.as_ref()
@@ -200,7 +198,7 @@ impl Node {
     }
 
     /// Bytes of memory that the newest entries of all groups take now; approximate. See
-    /// [`NodeBuilder::max_cached_bytes`].
+    /// [`NodeBuilder::max_cached_bytes`](crate::NodeBuilder::max_cached_bytes).
     ///
     /// # Errors
     /// Only [`GroupError::ShuttingDown`].
