@@ -11,7 +11,11 @@ pub const MAX_WORK: u64 = 1 << 30;
 /// The work of a few milliseconds. Transactions that write and need more run one at a time.
 pub const BRIEF_WORK: u64 = 8 << 20;
 /// The work of a read that is not worth another thread: some two dozen values, or five hundred keys without them.
-pub(crate) const SHORT_WORK: u64 = 256 << 10;
+const SHORT_WORK: u64 = 256 << 10;
+/// The same for a read that wants so few keys that its work is counting. It passes up to a block of keys at each end
+/// of its range, and giving up halfway would double that work.
+const SHORT_COUNT: u64 = 5 * SHORT_WORK;
+const FEW_KEYS: u64 = 16;
 pub const KEY_WORK: u64 = 512;
 pub const SEARCH_WORK: u64 = 8 << 10;
 
@@ -104,7 +108,16 @@ impl Txn {
             })
     }
 
-    /// Whether a transaction that cannot write may be within [`SHORT_WORK`], if the store has this revision.
+    /// The work after which the store's own thread gives up a transaction that cannot write.
+    pub(crate) fn short_work(&self) -> u64 {
+        let only_counts = |op: &Op| {
+            let Op::Range(range) = op else { return false };
+            range.count_only || range.is_page() && range.limit <= FEW_KEYS && !range.has_filter()
+        };
+        if self.compare.is_empty() && self.ops().all(only_counts) { SHORT_COUNT } else { SHORT_WORK }
+    }
+
+    /// Whether such a transaction may be within its [short work](Self::short_work), if the store has this revision.
     pub(crate) fn may_be_short(&self, revision: i64) -> bool {
         self.compare.len() + self.success.len() + self.failure.len() <= FEW_OPERATIONS
             && self.ops().all(|op| match op {

@@ -41,7 +41,7 @@ use crate::base::identity::{HISTORY, SEPARATE_VALUES};
 use crate::base::monitor::KvMonitor;
 use crate::commands::{
     BRIEF_WORK, ChangeId, Command, Failure, Leases, MAX_LEASES, MAX_OPERATIONS, MAX_TOTAL, MAX_WORK, MIN_TTL,
-    MemberEdit, Members, Op, Phase, Progress, Put, Query, Response, SHORT_WORK, State, change_bytes,
+    MemberEdit, Members, Op, Phase, Progress, Put, Query, Response, State, change_bytes,
 };
 use crate::{Command as NativeCommand, MAX_KEY_BYTES, Refusal, Reply, commands};
 
@@ -403,7 +403,7 @@ impl Mvcc {
             Ok(_) if reach == Reach::Memory => return Ok(false),
             Ok(Query::Slice { range, continues }) => answer!(self.checked_slice(backend, &range, continues)),
             Ok(Query::Txn(txn)) => answer!(self.read_txn(backend, &txn, BRIEF_WORK)),
-            Ok(Query::ShortTxn(txn)) => answer!(self.read_txn(backend, &txn, SHORT_WORK)),
+            Ok(Query::ShortTxn(txn)) => answer!(self.read_txn(backend, &txn, txn.short_work())),
             Ok(Query::View { txn, wants_counts, ticket }) => {
                 answer!(self.hand_over(backend, txn, wants_counts, ticket));
             }

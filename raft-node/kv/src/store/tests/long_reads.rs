@@ -148,3 +148,13 @@ fn the_store_itself_answers_only_short_reads() {
         assert_eq!(refusal, (!is_short).then_some(Failure::TooMuchWork), "{txn:?}");
     }
 }
+
+#[test]
+fn a_count_is_short_for_longer_than_a_list_of_keys() {
+    let mut node = Node::with_history();
+    node.fill(b'k', 3 * KEYS, b"");
+    let mut is_short = |range| node.ask::<TxnReply>(&Query::ShortTxn(Txn::of(Op::Range(range)))).is_ok();
+    assert!(is_short(Range { count_only: true, ..everything() }));
+    assert!(is_short(Range { limit: 1, ..everything() }));
+    assert!(!is_short(Range { keys_only: true, ..everything() }));
+}
