@@ -470,3 +470,15 @@ impl Proposer for OwnWrite<'_> {
 fn done<T>(response: commands::Response<T>) -> Result<Done<T>, Error> {
     Ok(Done { revision: response.revision, term: response.term, value: response.result? })
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_leader_that_cannot_be_reached_is_named_with_the_cause() {
+        let error = Error::of(Miss::NotSent(NodeId(2), "its name is not known".to_owned()));
+        assert_eq!(error.to_string(), "cannot forward to the leader: node 2: its name is not known");
+        assert!(error.is_passing());
+    }
+}
