@@ -10,6 +10,11 @@ use raft_storage::StoreOptions;
 /// for a while. On a disk of less than 2 GiB, an eighth of its size.
 const FOR_THE_LOG: u64 = 256 << 20;
 
+/// Free inodes that do not count as space. To write out or compact what it has, a node creates files.
+const RESERVED_INODES: u64 = 32;
+/// Each further free inode counts as no more than so many bytes. Common file systems have far more inodes than that.
+const BYTES_PER_INODE: u64 = 8 << 20;
+
 /// What becomes of writes beyond what the disks were last found to have space for.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub enum UsedUp {
@@ -24,7 +29,10 @@ pub enum UsedUp {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Disk {
     pub size: u64,
+    /// No more than the free inodes can hold.
     pub free: u64,
+    /// The number of free inodes, if they are what limits `free`.
+    pub scarce_inodes: Option<u64>,
 }
 
 impl Disk {
@@ -33,14 +41,26 @@ impl Disk {
         let disk = |path: &Path| -> io::Result<Disk> {
             let found = rustix::fs::statvfs(path)?;
             let bytes = |blocks: u64| blocks.saturating_mul(found.f_frsize);
-            Ok(match found.f_blocks {
+            let disk = match found.f_blocks {
                 // It does not tell, like a tmpfs without a limit.
-                0 => Disk { size: u64::MAX, free: u64::MAX },
-                _ => Disk { size: bytes(found.f_blocks), free: bytes(found.f_bavail) },
-            })
+                0 => Disk { size: u64::MAX, free: u64::MAX, scarce_inodes: None },
+                _ => Disk { size: bytes(found.f_blocks), free: bytes(found.f_bavail), scarce_inodes: None },
+            };
+            // Btrfs, for example, has no fixed number of inodes.
+            Ok(if found.f_files == 0 { disk } else { disk.with_free_inodes(found.f_favail) })
         };
         let parts = [layout::LOG, layout::KV].into_iter().filter_map(|part| disk(&data_dir.join(part)).ok());
         parts.min_by_key(|disk| disk.free).map_or_else(|| disk(data_dir), Ok)
+    }
+
+    fn with_free_inodes(self, inodes: u64) -> Disk {
+        let free = inodes.saturating_sub(RESERVED_INODES).saturating_mul(BYTES_PER_INODE);
+        if free < self.free || free == 0 { Disk { free, scarce_inodes: Some(inodes), ..self } } else { self }
+    }
+
+    /// Whether a node must create no file that it can do without. A node whose log or store fails to create one stops.
+    pub fn is_out_of_inodes(self) -> bool {
+        self.scarce_inodes.is_some_and(|inodes| inodes <= RESERVED_INODES)
     }
 
     /// Bytes that must stay free if the state machine needs `for_state`.
@@ -59,8 +79,17 @@ mod tests {
     use super::*;
 
     #[test]
+    fn few_inodes_are_little_space() {
+        let disk = Disk { size: 1 << 40, free: 1 << 39, scarce_inodes: None };
+        assert_eq!(disk.with_free_inodes(disk.free / (4 << 20)), disk, "as `mkfs.ext4 -T largefile4` makes them");
+        let [none, few] = [0, 40].map(|inodes| disk.with_free_inodes(inodes));
+        assert!(none.free == 0 && none.is_out_of_inodes());
+        assert!(few.free < few.reserve(0) && !few.is_out_of_inodes());
+    }
+
+    #[test]
     fn the_reserve_and_the_files_of_the_log_are_small_on_a_small_disk() {
-        let [small, large] = [64 << 20, 1 << 40].map(|size| Disk { size, free: size });
+        let [small, large] = [64 << 20, 1 << 40].map(|size| Disk { size, free: size, scarce_inodes: None });
         assert_eq!([small, large].map(|disk| disk.reserve(7 << 20) >> 20), [15, 263]);
         let [mut on_small, mut on_large] = [(); 2].map(|()| StoreOptions::default());
         small.fit(&mut on_small);

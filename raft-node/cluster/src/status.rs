@@ -22,6 +22,8 @@ pub const CHECKSUM_VALUE: &str = "checksum.value";
 pub const CHECKSUM_MISSING: &str = "checksum.missing";
 /// A `Replica` has this counter until it has caught up after its start. So long it passes over requests for a checksum.
 pub const CHECKSUM_REPLAYING: &str = "checksum.replaying";
+/// 1 at a node whose store keeps history, where a delete alone frees no space.
+pub const HAS_HISTORY: &str = "history.on";
 /// The version of the application. Only a `Replica` has this counter.
 pub const APP_VERSION: &str = "app.version";
 /// The version of the application that its state requires.

@@ -13,6 +13,7 @@ use raft_net::tcp::ServerIdentity;
 use raft_node::{Checks, Raft};
 use raft_node_cluster::disk::{Disk, UsedUp};
 use raft_node_cluster::monitoring::Application;
+use raft_node_cluster::status::HAS_HISTORY;
 use raft_node_kv::commands::{Phase, Progress};
 use raft_node_kv::service::{ALARM, KvService};
 use tokio::sync::watch;
@@ -61,7 +62,7 @@ impl Application for KvApplication {
     }
 
     fn advice_when_full(&self) -> &'static str {
-        "puts are refused until keys are deleted or there is more space"
+        self.kv_service.get().map_or("add space", |kv_service| kv_service.advice_when_full())
     }
 
     fn observe(&self, raft: &Raft, status: &Status, checks: &Checks) {
@@ -85,6 +86,9 @@ impl Application for KvApplication {
         if let Some(certificate) = &self.port_certificate {
             let expires = certificate.borrow().valid_until().duration_since(SystemTime::UNIX_EPOCH);
             counters.push(("etcd.certificate.expires", expires.unwrap_or_default().as_secs()));
+        }
+        if self.progress().is_some_and(|now| now.phase == Phase::On) {
+            counters.push((HAS_HISTORY, 1));
         }
         if self.has_only_https_peers.load(Ordering::Relaxed) {
             counters.push((ONLY_HTTPS, 1));

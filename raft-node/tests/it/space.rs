@@ -17,9 +17,13 @@ use crate::health::{export, get, has_health};
 
 /// Runs a command with a disk of so many MiB at `dir`, which only it sees, and which goes with it.
 fn on_a_disk_of(mib: u32, dir: PathBuf) -> Command {
+    on_a_tmpfs(&format!("size={mib}m"), dir)
+}
+
+fn on_a_tmpfs(options: &str, dir: PathBuf) -> Command {
     fs::create_dir(&dir).unwrap();
     let mut command = Command::new("unshare");
-    let script = format!("mount -t tmpfs -o size={mib}m none \"$0\" && exec \"$@\"");
+    let script = format!("mount -t tmpfs -o {options} none \"$0\" && exec \"$@\"");
     command.args(["--map-root-user", "--mount", "sh", "-c", &script]).arg(dir);
     command
 }
@@ -116,6 +120,30 @@ async fn puts_are_refused_in_time_and_return_when_keys_are_deleted() {
         has_health(address, "200", "ready").await;
         all_run(&client).await;
     }
+}
+
+#[tokio::test]
+async fn without_free_inodes_puts_are_refused_and_the_nodes_go_on() {
+    let mut cluster = prepare();
+    let address = export(&cluster, NodeId(1));
+    for id in cluster.ids() {
+        cluster.spawn_in(id, &on_a_tmpfs("size=3g,nr_inodes=300", cluster.file(id, "data")));
+    }
+    cluster.leader().await;
+    let client = cluster.client_with(|config| config.timeout = Duration::from_secs(30));
+    client.put(b"key", b"value").await.unwrap();
+    let others: Vec<_> = cluster.ids().into_iter().map(|id| disk_of(&cluster, id).join("other")).collect();
+    for folder in &others {
+        fs::create_dir(folder).unwrap();
+        assert!((0..300).any(|number| fs::File::create(folder.join(number.to_string())).is_err()));
+    }
+    has_health(address, "503", "inodes").await;
+    let (_, why) = fill(&client, 1_000_000).await;
+    assert!(why.contains("inodes"), "{why}");
+    assert!(client.get(b"key", Consistency::Linearizable).await.unwrap().is_some());
+    others.iter().for_each(|folder| fs::remove_dir_all(folder).unwrap());
+    writes_return(&client).await;
+    all_run(&client).await;
 }
 
 #[tokio::test]

@@ -26,7 +26,7 @@ pub trait Application: Send + Sync {
     /// Tells it how many bytes of the cluster's disks may be taken until the next call.
     fn limit_writes(&self, _bytes: u64, _when_used_up: UsedUp) {}
 
-    /// What an operator is told when the cluster's disks are full, after the cause.
+    /// What an operator is told when space is short, after the cause.
     fn advice_when_full(&self) -> &'static str {
         "a node whose disk is full stops, so give it more space"
     }

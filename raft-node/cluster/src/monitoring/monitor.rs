@@ -114,7 +114,12 @@ impl Monitor {
         let Ok((disk, needed)) = application.measure_disk(&findings.node.data_dir, status) else { return };
         let reserve = disk.reserve(needed);
         let room = disk.free.saturating_sub(reserve);
-        self.free_space(raft, status, (room, reserve), now);
+        if disk.is_out_of_inodes() {
+            // To free space takes new files first.
+            application.set_short_of_space(false);
+        } else {
+            self.free_space(raft, status, (room, reserve), now);
+        }
 
         let last = self.report.unwrap_or(Report { can_serve: true, room, clock, is_healthy: true, syncs: None });
         let report = Report { room, clock, ..last }.encode();

@@ -106,7 +106,7 @@ impl Voters {
     }
 
     /// The room for puts, what becomes of those beyond it, and why this node is not healthy if there is none. That ends
-    /// with the `advice` if the whole cluster is full.
+    /// with the `advice`.
     ///
     /// A minority without room holds nobody up, unless the majority is about to be full, too: the little that could still
     /// be put is not worth a node. A leader without room [hands over](Self::better_leaders) if it can.
@@ -116,21 +116,22 @@ impl Voters {
         let of_all = self.reports.values().map(|report| report.room).fold(own, u64::min);
         let of_cluster = if of_majority < reserve { of_all } else { of_majority };
         let full = self.reports.iter().filter(|(_, report)| report.room == 0).map(|(id, _)| id.to_string());
-        let cause = match (own, of_cluster) {
-            (0, _) => {
+        let cause = match (own, of_cluster, disk.scarce_inodes) {
+            (0, _, Some(inodes)) => {
+                format!("the disk of node {id} is nearly full: only {inodes} inodes are free, so remove other files")
+            }
+            (0, _, None) => {
                 let (free, reserve) = (size(disk.free), size(reserve));
                 format!("the disk of node {id} is nearly full: {free} of space are free, and {reserve} must stay so")
             }
-            (_, 0) => {
-                let full = full.collect::<Vec<_>>().join(", ");
-                format!("no majority has much free space: the disk is nearly full at node {full}")
-            }
+            (_, 0, _) => format!("the disk is nearly full at node {}", full.collect::<Vec<_>>().join(", ")),
             _ => return (own.min(of_cluster), UsedUp::Wait, None),
         };
         if of_cluster > ROOM_TO_TAKE_OVER {
-            return (0, UsedUp::Wait, Some(format!("{cause}; the others go on writing, so give it more space")));
+            return (0, UsedUp::Wait, Some(format!("{cause}; the others go on writing; {advice}")));
         }
-        let why = format!("{cause}; {advice}");
+        let others = if self.reports.is_empty() { "" } else { "; no majority has twice its reserve free" };
+        let why = format!("{cause}{others}; {advice}");
         (0, UsedUp::Refuse(why.clone()), Some(why))
     }
 
@@ -249,7 +250,7 @@ mod tests {
     #[test]
     fn puts_are_refused_unless_a_majority_has_room() {
         let room = |own_mib: u64, others: &[Option<Report>]| {
-            let disk = Disk { size: 1 << 40, free: (own_mib + 30) * MIB };
+            let disk = Disk { size: 1 << 40, free: (own_mib + 30) * MIB, scarce_inodes: None };
             let (room, used_up, problem) = voters(others).room(NodeId(1), disk, 30 * MIB, "delete keys");
             (room / MIB, matches!(used_up, UsedUp::Refuse(_)), problem.unwrap_or_default())
         };

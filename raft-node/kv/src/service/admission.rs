@@ -17,7 +17,8 @@ use crate::config::{Access, Right};
 use crate::{auth, commands};
 
 /// What clients and probes are told of the alarm.
-pub const ALARM: &str = "the alarm NOSPACE is raised: `etcdctl alarm disarm` clears it";
+pub const ALARM: &str = "the alarm NOSPACE is raised: if space is short, run `raft-node history compact`; if somebody has \
+                         raised it, `etcdctl alarm disarm` clears it";
 
 /// The response to a request that the service carries out by itself. `None` leaves the request to the node.
 type Handled = Option<FutureResponse>;

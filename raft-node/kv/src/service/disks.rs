@@ -31,6 +31,7 @@ impl KvService {
         let needed = self.store().needed_without_leases();
         let is_flushed = self.store().buffered_bytes() <= LITTLE;
         let disk = Disk::of(data_dir)?;
+        *self.disk.lock() = disk;
         if before.phase != Phase::Off || *self.is_switching.borrow() {
             // With history a delete takes space, until the old value's place is freed. So deletes get half of what is
             // kept free for the log.
@@ -45,6 +46,16 @@ impl KvService {
     /// Lets puts take so many `bytes` of the cluster's disks until the next call.
     pub fn limit_writes(&self, bytes: u64, when_used_up: UsedUp) {
         self.budget.renew(bytes, when_used_up);
+    }
+
+    /// How an operator regains space.
+    pub fn advice_when_full(&self) -> &'static str {
+        if self.progress().phase == Phase::On {
+            "to regain space, run `raft-node history compact` (or `etcdctl compaction`); if that is not enough, delete \
+             keys and compact again, or add space"
+        } else {
+            "to regain space, delete keys, or add space"
+        }
     }
 
     fn update_space(&self, before: Progress, disk: FreeSpace, status: &Status) {

@@ -165,7 +165,9 @@ async fn expire(service: &KvService) {
                 Expiry::Ended => continue,
                 Expiry::NoSpace if warned.is_none_or(|at| at.elapsed() >= WARN_EVERY) => {
                     warned = Some(Instant::now());
-                    tracing::warn!("leases that have expired wait for free space; if that lasts, compact history");
+                    tracing::warn!(
+                        "leases that have expired wait for free space; if that lasts, run `raft-node history compact`"
+                    );
                 }
                 Expiry::NoSpace | Expiry::Nothing => {}
             }

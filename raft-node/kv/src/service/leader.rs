@@ -153,7 +153,8 @@ impl Leader {
             Ok(space) => Ok(Admitted { _space: space, _permit: turn }),
             Err(Shortage::Passing) => Err(BUSY),
             Err(Shortage::Lasting) => {
-                let why = "the disk is nearly full, and history keeps what is replaced or deleted: compact history";
+                let why = "the disk is nearly full, and history keeps what is replaced or deleted: run \
+                           `raft-node history compact`, and delete fewer keys at once";
                 Err(Response::Refused { later: true, why: why.to_owned() })
             }
         }

@@ -34,10 +34,12 @@ pub use changes::Changes;
 pub use duties::Duties;
 use leader::Leader;
 pub use members::Announcement;
+use parking_lot::Mutex;
 use raft_core::NodeId;
 use raft_node_api::{Consistency, protocol};
 use raft_node_client::Forwarder;
 use raft_node_cluster::Miss;
+use raft_node_cluster::disk::Disk;
 use raft_node_cluster::route::{Attempts, LONGEST_PAUSE, Policy, Proposer, Repeat, Router};
 use raft_node_runtime::Raft;
 pub use reads::{List, Listed, Memory, Uncounted};
@@ -144,6 +146,8 @@ pub struct KvService {
     rules: Rules,
     duties: Duties,
     budget: Budget,
+    /// As it was measured last.
+    disk: Mutex<Disk>,
     backups: Arc<Backups>,
     /// Index of the last write that was answered through this node. A follower may not have applied it yet.
     answered: AtomicU64,
@@ -195,6 +199,7 @@ impl KvService {
             rules,
             duties,
             budget: Budget::default(),
+            disk: Mutex::default(),
             backups: Arc::default(),
             answered: AtomicU64::new(0),
             has_caught_up: false.into(),
@@ -400,6 +405,10 @@ impl KvService {
 
     /// Has this node remove what is compacted, and returns when it has.
     pub async fn sweep(&self, below: i64, frees_space: bool) -> Result<(), Error> {
+        // The deletions would have to be written to new files.
+        if self.disk.lock().is_out_of_inodes() {
+            return Err(Error::NoSpace);
+        }
         let some = move |store: &mut KvStore| store.sweep(below, frees_space);
         while self.raft().upkeep(some).await.map_err(|_| Error::Stopped)? {
             sleep(Duration::from_millis(1)).await;

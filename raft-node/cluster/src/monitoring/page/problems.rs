@@ -183,7 +183,13 @@ fn not_ready(survey: &Survey, status: &NodeStatus) -> Option<Problem> {
 fn disk(status: &NodeStatus) -> Option<Problem> {
     let (id, free, reserve) = (status.node, counter(status, "disk.free_bytes"), counter(status, "disk.reserved_bytes"));
     let what = format!("Node {id} is short of space: {} are free, and {} must stay so.", size(free), size(reserve));
-    (free < reserve.saturating_mul(2)).then(|| Problem::warning(id, what, "Enlarge its disk, or delete data."))
+    let remedy = match counter(status, crate::status::HAS_HISTORY) {
+        0 => "Enlarge its disk, or delete data.",
+        _ => {
+            "Run `raft-node history compact`. If that is not enough, delete keys and compact again, or enlarge its disk."
+        }
+    };
+    (free < reserve.saturating_mul(2)).then(|| Problem::warning(id, what, remedy))
 }
 
 fn slow_disk(status: &NodeStatus) -> Option<Problem> {
