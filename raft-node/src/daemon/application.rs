@@ -11,7 +11,7 @@ use prometheus_client::registry::Registry;
 use raft_core::Status;
 use raft_net::tcp::ServerIdentity;
 use raft_node::{Checks, Raft};
-use raft_node_cluster::disk::{Disk, UsedUp};
+use raft_node_cluster::disk::{Disk, Quota, UsedUp};
 use raft_node_cluster::monitoring::Application;
 use raft_node_cluster::status::HAS_HISTORY;
 use raft_node_kv::commands::{Phase, Progress};
@@ -49,9 +49,13 @@ impl Application for KvApplication {
         self.kv_service.get().ok_or(io::ErrorKind::NotFound)?.measure_disk(data_dir, status)
     }
 
+    fn quota(&self) -> Option<Quota> {
+        self.kv_service.get()?.quota()
+    }
+
     fn set_short_of_space(&self, is_short: bool) {
         if let Some(kv_service) = self.kv_service.get() {
-            kv_service.store().set_short_of_space(is_short);
+            kv_service.set_short_of_space(is_short);
         }
     }
 
@@ -107,12 +111,10 @@ impl Application for KvApplication {
         &self,
         registry: &mut Registry,
         status: &Status,
-        counters: &std::collections::BTreeMap<String, u64>,
+        _: &std::collections::BTreeMap<String, u64>,
     ) {
         if let Some((port, kv_service)) = self.port_metrics.as_ref().zip(self.kv_service.get()) {
-            let reserve = counters.get("disk.reserved_bytes").copied().unwrap_or(0);
-            let room = counters.get("disk.free_bytes").map(|free| free.saturating_sub(reserve));
-            port.register_as_etcd(registry, kv_service, status, room);
+            port.register_as_etcd(registry, kv_service, status);
         }
     }
 

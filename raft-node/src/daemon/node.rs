@@ -208,7 +208,11 @@ async fn start(
     }
     let store = open_store(config).await?;
     let watched = store.monitor();
-    let rules = Rules { access: config.access.clone(), max_value_bytes: config.limits.max_value_bytes };
+    let rules = Rules {
+        access: config.access.clone(),
+        max_value_bytes: config.limits.max_value_bytes,
+        quota_bytes: config.quota_bytes,
+    };
     let serve = |router| {
         let kv_service = KvService::new(router, watched, rules, services.duties.clone());
         services.application.kv_service.get_or_init(|| kv_service).clone()

@@ -39,6 +39,32 @@ async fn old_revisions_are_compacted_after_the_retention_time() {
 }
 
 #[tokio::test]
+async fn a_quota_raises_the_alarm_until_history_is_compacted() {
+    let nodes = Nodes::start_with(1, "[storage]\nquota_bytes = \"8MiB\"").await;
+    let api = nodes.api(1);
+    let mut value = vec![0; 500_000];
+    rand::fill(&mut value[..]);
+    let (mut revision, mut refused) = (0, None);
+    for _ in 0..40 {
+        match api.put("key", value.clone()).await {
+            Ok(new) => revision = new,
+            Err(status) => refused = Some(status),
+        }
+    }
+    assert_eq!(refused.unwrap().message(), "etcdserver: mvcc: database space exceeded");
+    let status = eventually("the alarm is raised", async || {
+        let status =
+            api.maintenance().status(raft_node_etcd_proto::etcdserverpb::StatusRequest {}).await.unwrap().into_inner();
+        status.errors.iter().any(|error| error.contains("NOSPACE")).then_some(status)
+    })
+    .await;
+    assert_eq!(status.db_size_quota, 8 << 20);
+    assert!(status.errors.iter().any(|error| error.contains("quota of 8") && error.contains("history compact")));
+    api.kv().compact(CompactionRequest { revision, physical: false }).await.unwrap();
+    eventually("puts return", async || api.put("key", value.clone()).await.ok()).await;
+}
+
+#[tokio::test]
 async fn a_full_disk_raises_the_alarm_until_keys_are_deleted_and_compacted() {
     let (_nodes, api) = on_a_small_disk(Nodes::new(1)).await;
     let mut value = vec![0; 500_000];

@@ -147,6 +147,27 @@ async fn without_free_inodes_puts_are_refused_and_the_nodes_go_on() {
 }
 
 #[tokio::test]
+async fn a_quota_refuses_puts_until_keys_are_deleted() {
+    for bytes in [500_000, 3000] {
+        let mut cluster = Cluster::prepare(1, "quota_bytes = \"8MiB\"");
+        let address = export(&cluster, NodeId(1));
+        cluster.ask_for_cluster(NodeId(1));
+        cluster.spawn(NodeId(1));
+        cluster.leader().await;
+        let client = cluster.client_with(|config| config.timeout = Duration::from_secs(30));
+        let (written, why) = fill(&client, bytes).await;
+        let megabytes = written as usize * bytes / 1_000_000;
+        assert!(why.contains("quota of 8") && (6..=10).contains(&megabytes), "{written}: {why}");
+        has_health(address, "503", "quota").await;
+        assert!(get(address, "/metrics").1.contains("\nraft_space_left_bytes 0\n"));
+        let deletes = (0..written).step_by(2).map(async |key| client.delete(&key.to_be_bytes()).await);
+        assert!(futures_util::future::join_all(deletes).await.into_iter().all(|deleted| deleted == Ok(true)));
+        writes_return(&client).await;
+        has_health(address, "200", "ready").await;
+    }
+}
+
+#[tokio::test]
 async fn a_leader_with_room_does_not_fill_the_disks_of_a_majority() {
     let mut cluster = prepare();
     let client = start(&mut cluster, [2048, 48, 48]).await;

@@ -9,7 +9,7 @@ use prometheus_client::registry::Registry;
 use raft_core::Status;
 use raft_node_runtime::{Checks, Raft};
 
-use crate::disk::{Disk, UsedUp};
+use crate::disk::{Disk, Quota, UsedUp};
 
 /// The part of monitoring that depends on the state machine. The defaults add nothing.
 ///
@@ -18,6 +18,11 @@ pub trait Application: Send + Sync {
     /// Measures the disk. Also returns the free bytes that the application needs there, beside those for the log.
     fn measure_disk(&self, data_dir: &Path, _status: &Status) -> io::Result<(Disk, u64)> {
         Ok((Disk::of(data_dir)?, 0))
+    }
+
+    /// The quota of its state, if it has one.
+    fn quota(&self) -> Option<Quota> {
+        None
     }
 
     /// Tells it whether to free all the space that it can.

@@ -77,12 +77,13 @@ const COUNTERS: [(&str, &str, &str); 18] = [
 ];
 
 /// The same for gauges.
-const GAUGES: [(&str, &str, &str); 10] = [
+const GAUGES: [(&str, &str, &str); 11] = [
     ("ready", "ready", "0 while the node knows why it cannot serve clients, otherwise 1"),
     ("disk.size_bytes", "disk_size_bytes", "Size of the file system with the data directory"),
     ("disk.free_bytes", "disk_free_bytes", "Free space of that file system"),
     ("disk.reserved_bytes", "disk_reserved_bytes", "Free space below which the node has no room for puts"),
     ("disk.slow", "disk_slow", "Whether the disk counts as many times slower than those of the others: 1 or 0"),
+    ("space.left_bytes", "space_left_bytes", "What is left until the disk's reserve or the quota is reached"),
     ("net.peers_connected", "connected_peers", "Other nodes that are connected"),
     ("net.clients_connected", "connected_clients", "Connections of clients"),
     ("certificate.expires", "certificate_expiry_timestamp_seconds", "When the node's certificate expires"),

@@ -42,6 +42,8 @@ pub(super) struct Look {
     pub(super) checks: Checks,
     /// The disk, and the bytes that must stay free on it; `None` before the first look.
     pub(super) disk: Option<(Disk, u64)>,
+    /// The bytes that are left until the reserve or the quota is reached; `None` before the first look.
+    pub(super) space_left: Option<u64>,
     /// Whether the disk counts as many times slower than those of the other voters.
     pub(super) is_disk_slow: bool,
     /// In seconds since 1970; `None` before the first look.

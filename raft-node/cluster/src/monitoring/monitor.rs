@@ -16,6 +16,7 @@ use tokio::task::JoinHandle;
 use self::certificate::Certificate;
 use self::slow_disk::{SlowDisk, Totals};
 use super::findings::{Findings, Problems};
+use super::text::size;
 use super::voters::{Progress, Report, Shortage, Syncs, Voters};
 use crate::disk::UsedUp;
 
@@ -131,7 +132,15 @@ impl Monitor {
         let unfit = self.certificate.problem(time).or_else(|| voters.wrong_clock(clock)).or(not_applied);
         let (for_writes, when_used_up, no_room) = voters.room(status.id, disk, reserve, application.advice_when_full());
         let is_cluster_full = when_used_up != UsedUp::Wait;
-        application.limit_writes(for_writes, when_used_up);
+        let quota = application.quota();
+        let over_quota = quota.filter(|quota| quota.left() == 0).map(|quota| {
+            let (id, limit, advice) = (status.id, size(quota.limit), application.advice_when_full());
+            format!("the store of node {id} has reached its quota of {limit}; {advice}")
+        });
+        application.limit_writes(for_writes, over_quota.clone().map_or(when_used_up, UsedUp::Refuse));
+        // Only the leader's quota refuses anything.
+        let no_room = no_room.or(over_quota.filter(|_| status.leader == Some(status.id)));
+        findings.last.lock().space_left = Some(quota.map_or(room, |quota| quota.left().min(room)));
         let not_committed = self.progress.not_committed(status, now);
         let can_serve = unfit.is_none();
         let besides_space = unfit.clone().or_else(|| not_committed.clone()).or_else(|| self.connections(raft));

@@ -111,6 +111,9 @@ fn of_last_look(findings: &Findings) -> Counters {
         add("disk.reserved_bytes", reserve);
         add("disk.slow", u64::from(last.is_disk_slow));
     }
+    if let Some(left) = last.space_left {
+        add("space.left_bytes", left);
+    }
     if let Some(expires) = last.certificate_expires {
         add("certificate.expires", expires);
     }

@@ -87,15 +87,9 @@ impl Metrics {
         (self.calls.used() >= limit).then(|| format!("{limit} calls are in progress, which is the limit"))
     }
 
-    /// Adds the metrics that have etcd's names. `free_bytes` is of the data directory's disk.
-    pub fn register_as_etcd(
-        &self,
-        registry: &mut Registry,
-        kv_service: &KvService,
-        status: &Status,
-        free_bytes: Option<u64>,
-    ) {
-        self.server.register(registry, kv_service, status, free_bytes);
+    /// Adds the metrics that have etcd's names.
+    pub fn register_as_etcd(&self, registry: &mut Registry, kv_service: &KvService, status: &Status) {
+        self.server.register(registry, kv_service, status);
         self.grpc.register(registry);
         registry.register("etcd_debugging_mvcc_watcher_total", "Watchers", self.watchers.clone());
     }

@@ -84,14 +84,7 @@ impl ServerMetrics {
         }
     }
 
-    /// `free_bytes` is of the data directory's disk, once that has been measured.
-    pub(crate) fn register(
-        &self,
-        registry: &mut Registry,
-        kv_service: &KvService,
-        status: &Status,
-        free_bytes: Option<u64>,
-    ) {
+    pub(crate) fn register(&self, registry: &mut Registry, kv_service: &KvService, status: &Status) {
         let (store, progress) = (kv_service.store(), kv_service.progress());
         let (size, is_learner) = (store.size(), status.membership.learners().contains(&status.id));
         let gauges = [
@@ -99,16 +92,18 @@ impl ServerMetrics {
             ("server_is_leader", "Whether it leads: 1 or 0", (status.leader == Some(status.id)).into()),
             ("server_is_learner", "Whether it is a learner: 1 or 0", is_learner.into()),
             ("server_proposals_pending", "Writes that wait for the leader", kv_service.proposals.pending.load(Relaxed)),
+            (
+                "server_quota_backend_bytes",
+                "The quota, or else the size that the disk allows",
+                kv_service.largest_size(),
+            ),
             ("mvcc_db_total_size_in_bytes", "Size of the store's files and buffers", size),
             ("mvcc_db_total_size_in_use_in_bytes", "The same without obsolete values", store.size_in_use().min(size)),
             ("debugging_mvcc_current_revision", "The current revision", progress.revision.max(0).cast_unsigned()),
             ("debugging_mvcc_compact_revision", "The oldest revision", progress.compacted.max(0).cast_unsigned()),
         ];
-        let quota = free_bytes.map(|free| {
-            ("server_quota_backend_bytes", "The store's size and the room for puts", size.saturating_add(free))
-        });
         let etcd = registry.sub_registry_with_prefix("etcd");
-        for (name, help, value) in gauges.into_iter().chain(quota) {
+        for (name, help, value) in gauges {
             etcd.register(name, help, gauge(value));
         }
         for (name, help, value) in [

@@ -30,6 +30,9 @@ const COMMAND_OVERHEAD: usize = 64;
 /// Smallest write buffer, in bytes: each time that it is full a file is made.
 const MIN_WRITE_BUFFER: usize = 1 << 20;
 
+/// Smallest quota, in bytes. A smaller number most likely lacks its unit.
+const MIN_QUOTA: u64 = 1 << 20;
+
 /// Most bytes of entries in one AppendEntries. It must fit into a frame of the network, whose length has 32 bits.
 const MAX_APPEND_BYTES: usize = 1 << 30;
 
@@ -92,6 +95,8 @@ pub struct NodeConfig {
     pub etcd: Option<EtcdConfig>,
     /// Where history is on, the age from which revisions are compacted; absent: only on request.
     pub history_retention: Option<Duration>,
+    /// The size of the store from which the leader refuses puts; absent: only the disk limits it.
+    pub quota_bytes: Option<u64>,
     /// There if the node is started in place of etcd. Then `tls` is not used.
     #[doc(hidden)]
     pub drop_in: Option<DropIn>,
@@ -258,6 +263,8 @@ struct StorageSection {
     value_cache_bytes: Option<usize>,
     #[serde(deserialize_with = "millis")]
     history_retention_ms: Option<u64>,
+    #[serde(deserialize_with = "size")]
+    quota_bytes: Option<u64>,
     #[serde(deserialize_with = "rate")]
     scrub_bytes_per_second: Option<u64>,
     #[serde(deserialize_with = "millis")]
@@ -504,6 +511,7 @@ impl NodeConfig {
         Ok(NodeConfig {
             etcd,
             drop_in: None,
+            quota_bytes: storage.quota(source)?,
             history_retention: storage.history_retention_ms.map(Duration::from_millis),
             id,
             cluster,
@@ -616,6 +624,15 @@ impl SnapshotSection {
 }
 
 impl StorageSection {
+    fn quota(&self, source: &Source<'_>) -> Result<Option<u64>, ConfigError> {
+        let quota = self.quota_bytes.filter(|bytes| *bytes > 0);
+        if quota.is_some_and(|bytes| bytes < MIN_QUOTA) {
+            let problem = "must be at least 1 MiB; write its unit, like \"8GiB\", or 0 for no quota";
+            return Err(source.invalid("storage.quota_bytes", problem));
+        }
+        Ok(quota)
+    }
+
     fn validate(&self, source: &Source<'_>) -> Result<KvOptions, ConfigError> {
         let default = KvOptions::default();
         let bytes = |key: &str, value, default| positive(source, &format!("storage.{key}"), value, default);

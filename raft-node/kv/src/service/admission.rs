@@ -23,11 +23,14 @@ pub const ALARM: &str = "the alarm NOSPACE is raised: if space is short, run `ra
 /// The response to a request that the service carries out by itself. `None` leaves the request to the node.
 type Handled = Option<FutureResponse>;
 
-/// What the settings allow the clients of the native port.
+/// What the settings allow clients.
 #[derive(Clone, Debug)]
 pub struct Rules {
+    /// These two apply at the native port.
     pub access: Access,
     pub max_value_bytes: usize,
+    /// The size of the store from which this node refuses puts while it leads.
+    pub quota_bytes: Option<u64>,
 }
 
 fn is_client(name: &str) -> bool {
@@ -204,7 +207,7 @@ mod tests {
     use super::*;
 
     fn check(command: &[u8], max_value_bytes: usize) -> Result<(), Response> {
-        let rules = Rules { access: Access::default(), max_value_bytes };
+        let rules = Rules { access: Access::default(), max_value_bytes, quota_bytes: None };
         rules.check("client", &Decoded::of(command).map_err(bad_request)?)
     }
 

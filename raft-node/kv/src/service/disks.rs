@@ -5,19 +5,25 @@
 
 use std::io;
 use std::path::Path;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
 
 use bytes::Bytes;
 use raft_core::{NodeId, Status};
-use raft_node_cluster::disk::{Disk, UsedUp};
+use raft_node_api::StateMachine as _;
+use raft_node_cluster::disk::{Disk, Quota, UsedUp};
 
 use super::KvService;
 use super::budget::COPIES;
 use super::space::{FreeSpace, Report};
+use crate::KvStore;
 use crate::commands::{Phase, Progress};
 
 const TOPIC: u8 = b'h';
 /// Buffered bytes that hold no old values worth mentioning.
 const LITTLE: u64 = 256 << 10;
+/// Least time between two flushes of a store beyond its quota.
+const FLUSH_EVERY: Duration = Duration::from_secs(1);
 
 fn decode(report: Option<&Bytes>) -> Option<Report> {
     postcard::take_from_bytes(report?).ok().map(|(report, _)| report)
@@ -40,12 +46,55 @@ impl KvService {
         }
         // The last put that the budget admits may exceed it.
         let last_put = COPIES * self.rules.max_value_bytes as u64;
-        Ok((disk, needed + before.lease_reserve + last_put))
+        let needed = needed + before.lease_reserve + last_put;
+        self.reserve.store(disk.reserve(needed), Relaxed);
+        Ok((disk, needed))
     }
 
-    /// Lets puts take so many `bytes` of the cluster's disks until the next call.
+    /// Lets puts take so many `bytes` of the cluster's disks until the next call, as far as the quota allows.
     pub fn limit_writes(&self, bytes: u64, when_used_up: UsedUp) {
-        self.budget.renew(bytes, when_used_up);
+        // The quota counts only one of the copies.
+        let within_quota = self.quota().map_or(u64::MAX, |quota| quota.left().saturating_mul(COPIES));
+        self.budget.renew(bytes.min(within_quota), when_used_up);
+    }
+
+    /// Values that are known to be obsolete do not count, although they are still in the files.
+    pub fn quota(&self) -> Option<Quota> {
+        Some(Quota { limit: self.rules.quota_bytes?, used: self.store().size_in_use() })
+    }
+
+    /// What etcd's clients are told of the quota. Without one, that is the size that the disk allows the store.
+    pub fn largest_size(&self) -> u64 {
+        self.rules.quota_bytes.unwrap_or_else(|| {
+            let (disk, store) = (*self.disk.lock(), self.store());
+            store.size().saturating_add(disk.free.saturating_sub(self.reserve.load(Relaxed)))
+        })
+    }
+
+    /// Has the store free all the space that it can if the disk `is_short`, or its files exceed the quota.
+    pub fn set_short_of_space(&self, is_short: bool) {
+        self.store().set_short_of_space(is_short || self.exceeds_quota());
+    }
+
+    /// Without inodes, nothing can be done about it.
+    fn exceeds_quota(&self) -> bool {
+        self.rules.quota_bytes.is_some_and(|limit| self.store().size() >= limit) && !self.disk.lock().is_out_of_inodes()
+    }
+
+    /// Has a store beyond its quota write out its buffer. Until then, its deletes free nothing.
+    pub(super) async fn flush_beyond_quota(&self) {
+        if self.rules.quota_bytes.is_none() {
+            return;
+        }
+        loop {
+            tokio::time::sleep(FLUSH_EVERY).await;
+            if self.exceeds_quota()
+                && self.store().buffered_bytes() > 0
+                && self.raft().upkeep(KvStore::persist).await.is_err()
+            {
+                return;
+            }
+        }
     }
 
     /// How an operator regains space.

@@ -43,6 +43,10 @@ pub struct Duties {
 
 impl Duties {
     pub(super) async fn run(&self, service: &KvService) {
+        tokio::join!(service.flush_beyond_quota(), self.for_history(service));
+    }
+
+    async fn for_history(&self, service: &KvService) {
         let is_wanted = |now: &Progress| self.url.is_some() || now.phase != Phase::Off || now.upgrade != Phase::Off;
         if service.progress.clone().wait_for(is_wanted).await.is_err() {
             return;

@@ -148,6 +148,8 @@ pub struct KvService {
     budget: Budget,
     /// As it was measured last.
     disk: Mutex<Disk>,
+    /// The bytes that had to stay free on it then.
+    reserve: AtomicU64,
     backups: Arc<Backups>,
     /// Index of the last write that was answered through this node. A follower may not have applied it yet.
     answered: AtomicU64,
@@ -200,6 +202,7 @@ impl KvService {
             duties,
             budget: Budget::default(),
             disk: Mutex::default(),
+            reserve: AtomicU64::new(0),
             backups: Arc::default(),
             answered: AtomicU64::new(0),
             has_caught_up: false.into(),

@@ -65,7 +65,7 @@ fn the_variables_of_a_cluster_with_certificates_are_understood() {
         ETCD_INITIAL_CLUSTER=a=https://a.example:2380,b=https://10.0.0.2:2380,a=https://10.0.0.1:2380, ETCD_PROXY=off \
         ETCD_AUTO_COMPACTION_RETENTION=8 ETCD_ENABLE_V2=true ETCD_QUOTA_BACKEND_BYTES=8589934592 ETCD_CERT_FILE=c \
         ETCD_KEY_FILE=k ETCD_TRUSTED_CA_FILE=ca ETCD_CLIENT_CERT_AUTH=True ETCD_PEER_CERT_FILE=c ETCD_PEER_KEY_FILE=k \
-        ETCD_PEER_TRUSTED_CA_FILE=ca ETCD_MAX_REQUEST_BYTES=33554432 RAFT_NODE_RAFT_PRIORITY=7";
+        ETCD_PEER_TRUSTED_CA_FILE=ca ETCD_MAX_REQUEST_BYTES=33554432 ETCD_PROXY_READ_TIMEOUT=5 RAFT_NODE_RAFT_PRIORITY=7";
     let translated = parse("", variables).unwrap();
     let (config, own) = (&translated.config, drop_in(&translated));
     let etcd = config.etcd.as_ref().unwrap();
@@ -77,7 +77,8 @@ fn the_variables_of_a_cluster_with_certificates_are_understood() {
     assert_eq!(etcd.options.listeners.iter().map(|listen| listen.has_tls).collect::<Vec<_>>(), [true, false]);
     assert_eq!((config.listen.to_string(), config.raft.priority), ("10.0.0.2:2380".to_owned(), 7));
     assert_eq!((config.history_retention, etcd.max_request_bytes), (Some(Duration::from_hours(8)), 4 << 20));
-    assert_eq!(translated.ignored, ["ETCD_QUOTA_BACKEND_BYTES"]);
+    assert_eq!(config.quota_bytes, Some(8 << 30));
+    assert_eq!(translated.ignored, ["ETCD_PROXY_READ_TIMEOUT"]);
     assert!(translated.warnings.concat().contains("ETCD_ENABLE_V2: the API v2 is not served"));
     assert!(translated.warnings.concat().contains("ETCD_MAX_REQUEST_BYTES is cut to 4194304"));
 }
@@ -314,4 +315,21 @@ fn a_node_at_http_does_without_files_that_it_cannot_use_but_still_restricts_the_
     let missing = format!("{PEER_FILES} --name a --initial-cluster a=http://a:1,b=https://b:1");
     assert_eq!(identity(&missing).unwrap().secret_peers(), &SecretPeers::At([].into()));
     assert!(identity(&format!("{missing} {HTTPS}")).is_err());
+}
+
+#[test]
+fn a_quota_counts_where_it_is_given_and_a_warning_says_so() {
+    assert_eq!(parse("", "").unwrap().config.quota_bytes, None);
+    for (value, quota, warning) in [
+        ("0", None, None),
+        ("-1", None, None),
+        ("8589934592", Some(8 << 30), Some("puts are refused while the store has 8")),
+        ("5", Some(1 << 20), Some("puts are refused")),
+        ("much", None, Some("there is no quota")),
+    ] {
+        let translated = parse(&format!("--quota-backend-bytes={value}"), "").unwrap();
+        assert_eq!(translated.config.quota_bytes, quota, "{value}");
+        let said = translated.warnings.iter().find(|said| said.contains("quota-backend-bytes"));
+        assert_eq!(said.map(|said| warning.is_some_and(|it| said.contains(it))), warning.map(|_| true), "{said:?}");
+    }
 }

@@ -296,6 +296,30 @@ fn optional_limit(given: &Given, name: &str, warnings: &mut Vec<String>) -> Opti
     }
 }
 
+/// In bytes; 0 for none. A wrong value only gets a warning, since version 0.3.0 has started with any value.
+fn quota(given: &Given, warnings: &mut Vec<String>) -> u64 {
+    const NAME: &str = "quota-backend-bytes";
+    // For etcd, too, a negative number means that there is none.
+    if given.text(NAME).starts_with('-') {
+        return 0;
+    }
+    match given.number(NAME, 0..=u64::MAX >> 1) {
+        Ok(0) => 0,
+        Ok(bytes) => {
+            let (origin, bytes) = (given.origin(NAME), bytes.max(1 << 20));
+            warnings.push(format!(
+                "{origin} has an effect, unlike in version 0.3.0: puts are refused while the store has {} or more",
+                raft_node_cluster::monitoring::text::size(bytes)
+            ));
+            bytes
+        }
+        Err(error) => {
+            warnings.push(format!("{error}, so there is no quota"));
+            0
+        }
+    }
+}
+
 /// A JSON web token ends at a fixed time. Clients do not look into tokens, so ours can stand in for them.
 fn token_lifetime(given: &Given) -> Result<Option<Duration>> {
     match given.list("auth-token")[..] {
@@ -325,6 +349,7 @@ fn node_file(
     };
     let request_bytes = at_most("max-request-bytes", 1 << 10, MAX_REQUEST_BYTES)?;
     let operations = at_most("max-txn-ops", 1, MAX_TOTAL)?;
+    let quota = quota(given, warnings);
     let election = given.number("election-timeout", 2..=3_600_000)?;
     let heartbeat = given.number("heartbeat-interval", 1..=election / 2)?;
     let idle = Some(given.number("auth-token-ttl", 0..=u32::MAX.into())?).filter(|seconds| *seconds > 0);
@@ -366,6 +391,7 @@ fn node_file(
         [limits]
         max_value_bytes = {request_bytes}
         [storage]
+        quota_bytes = {quota}
         {retention}
         [log]
         level = "{level}"
