@@ -120,6 +120,11 @@ impl Application for KvApplication {
 
     fn register(&self, registry: &mut Registry) {
         self.port_metrics.iter().for_each(|api| api.register(registry));
+        let backup = self.kv_service.get().and_then(|kv_service| kv_service.last_backup());
+        let seconds =
+            backup.and_then(|time| time.duration_since(SystemTime::UNIX_EPOCH).ok()).unwrap_or_default().as_secs();
+        let help = "When the node last sent a whole backup; 0 if it has not since its start";
+        registry.register("backup_timestamp_seconds", help, ConstGauge::new(seconds.cast_signed()));
         let Some(now) = self.progress().filter(|now| now.phase == Phase::On) else { return };
         for (name, help, value) in [
             ("history_revision", "The current revision", now.revision),

@@ -191,3 +191,24 @@ async fn a_new_data_directory_has_its_log_in_rocksdb_and_like_a_backup_is_for_it
         paths.extend(fs::read_dir(&path).into_iter().flatten().map(|entry| entry.unwrap().path()));
     }
 }
+
+#[tokio::test]
+async fn metrics_tell_of_the_last_backup_and_of_the_failures_that_are_tolerated() {
+    let (mut cluster, id) = (Cluster::prepare(3, ""), NodeId(1));
+    let address = export(&cluster, id);
+    cluster.ids().into_iter().for_each(|id| cluster.spawn(id));
+    cluster.leader().await;
+    let client = cluster.client();
+    let has = |line: &str| get(address, "/metrics").1.lines().any(|found| found == line);
+    let leads_with = async |cluster: &Cluster, line: &str| {
+        cluster.lead(&client, id).await;
+        has(line).then_some(())
+    };
+    eventually("all voters answer", async || leads_with(&cluster, "raft_tolerated_failures 1").await).await;
+    assert!(has("raft_backup_timestamp_seconds 0"));
+    let (code, said) = cluster.run(Some(id), &["backup", "--timeout", "60s", "saved"]);
+    assert_eq!(code, 0, "{said}");
+    eventually("the backup is noted", async || (!has("raft_backup_timestamp_seconds 0")).then_some(())).await;
+    cluster.kill(NodeId(3));
+    eventually("a voter is missed", async || leads_with(&cluster, "raft_tolerated_failures 0").await).await;
+}

@@ -50,3 +50,21 @@ tests:
         exp_samples:
           - {labels: '{alertname="RaftNodeRepaired", severity="warning", job="raft", instance="a"}', value: 1}
       - {expr: *firing, eval_time: 25h, exp_samples: []}
+
+  - name: one cluster never has a backup, and another has one from a node that is then restarted
+    interval: 1h
+    input_series:
+      - {series: 'raft_backup_timestamp_seconds{job="raft", instance="a"}', values: 0x40}
+      - {series: 'raft_backup_timestamp_seconds{job="raft-b", instance="b"}', values: 0x9 36000 0x30}
+      - {series: 'raft_backup_timestamp_seconds{job="raft-b", instance="c"}', values: 0x40}
+    promql_expr_test:
+      - {expr: *firing, eval_time: 25h, exp_samples: []}
+      - expr: *firing
+        eval_time: 35h
+        exp_samples:
+          - {labels: '{alertname="RaftBackupOld", severity="warning", job="raft"}', value: 1}
+      - expr: *firing
+        eval_time: 37h
+        exp_samples:
+          - {labels: '{alertname="RaftBackupOld", severity="warning", job="raft"}', value: 1}
+          - {labels: '{alertname="RaftBackupOld", severity="warning", job="raft-b"}', value: 1}

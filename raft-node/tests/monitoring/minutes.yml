@@ -208,3 +208,41 @@ tests:
         exp_samples:
           - {labels: '{alertname="RaftClockDiffers", severity="warning", job="raft", instance="a"}', value: 1}
           - {labels: '{alertname="RaftClockDiffers", severity="warning", job="raft", instance="c"}', value: 1}
+
+  - name: space runs out in five hours, and elsewhere in two days
+    interval: 1m
+    input_series:
+      - {series: 'raft_space_left_bytes{job="raft", instance="a"}', values: 3000-10x50}
+      - {series: 'raft_space_left_bytes{job="raft", instance="b"}', values: 3000-1x50}
+    promql_expr_test:
+      - {expr: *firing, eval_time: 44m, exp_samples: []}
+      - expr: *firing
+        eval_time: 45m
+        exp_samples:
+          - {labels: '{alertname="RaftDiskFillsUp", severity="warning", job="raft", instance="a"}', value: 1}
+
+  - name: the quota is reached on a disk with free space
+    interval: 1m
+    input_series:
+      - {series: 'raft_space_left_bytes{job="raft", instance="a"}', values: 0x2}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 1m
+        exp_samples:
+          - {labels: '{alertname="RaftDiskFull", severity="critical", job="raft", instance="a"}', value: 1}
+
+  - name: one of three voters is away, in another cluster only for a restart, and a third has one voter
+    interval: 1m
+    input_series:
+      - {series: 'raft_tolerated_failures{job="raft", instance="a"}', values: 1 0x7}
+      - {series: 'raft_voters{job="raft", instance="a"}', values: 3x8}
+      - {series: 'raft_tolerated_failures{job="raft-b", instance="b"}', values: 1 0 0 1x5}
+      - {series: 'raft_voters{job="raft-b", instance="b"}', values: 3x8}
+      - {series: 'raft_tolerated_failures{job="raft-c", instance="c"}', values: 0x8}
+      - {series: 'raft_voters{job="raft-c", instance="c"}', values: 1x8}
+    promql_expr_test:
+      - {expr: *firing, eval_time: 5m, exp_samples: []}
+      - expr: *firing
+        eval_time: 6m
+        exp_samples:
+          - {labels: '{alertname="RaftNoFailureTolerated", severity="warning", job="raft"}', value: 1}

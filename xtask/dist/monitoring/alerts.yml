@@ -32,7 +32,7 @@ groups:
           summary: "The disk of {{ $labels.instance }} does not finish a write."
 
       - alert: RaftDiskFull
-        expr: raft_disk_free_bytes <= raft_disk_reserved_bytes
+        expr: raft_disk_free_bytes <= raft_disk_reserved_bytes or raft_space_left_bytes == 0
         for: 1m
         labels: {severity: critical}
         annotations:
@@ -44,6 +44,31 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} has only {{ $value | humanize1024 }}B of free space."
+
+      - alert: RaftDiskFillsUp
+        expr: >-
+          raft_space_left_bytes > 0 and raft_space_left_bytes offset 30m
+          and predict_linear(raft_space_left_bytes[1h], 12 * 3600) < 0
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "At the rate of the last hour, {{ $labels.instance }} has no room for puts within 12 hours."
+
+      - alert: RaftNoFailureTolerated
+        expr: max by (job) (raft_tolerated_failures and raft_voters > 1) == 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "If one more voter of {{ $labels.job }} fails, writes stop."
+
+      - alert: RaftBackupOld
+        expr: >-
+          max by (job) (max_over_time(raft_backup_timestamp_seconds[26h])) < time() - 26 * 3600
+          and max by (job) (max_over_time(raft_backup_timestamp_seconds[7d] offset 26h))
+          and max by (job) (raft_backup_timestamp_seconds)
+        labels: {severity: warning}
+        annotations:
+          summary: "No node of {{ $labels.job }} has sent a backup for 26 hours."
 
       - alert: RaftNodeDown
         expr: up{job=~"raft.*"} == 0

@@ -35,6 +35,7 @@ use super::health::{ANSWER_WITHIN, Cause, Health, Unhealthy, in_time};
 use super::page::{self, Page};
 use super::probes::{self, Probe};
 use super::status::{counters, links};
+use super::voters::tolerated_failures;
 use crate::status::{APP_REQUIRED_VERSION, APP_VERSION, DIGEST_INDEX, agreed_time_offset};
 
 pub const OPEN_METRICS: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
@@ -388,6 +389,11 @@ impl Collector for Figures {
                 let label = [("node", peer.to_string())];
                 ConstGauge::new(i64::from(is_over_tcp)).encode(metric.encode_family(&label)?)?;
             }
+        }
+        if let Some(failures) = tolerated_failures(status) {
+            let help = "At the leader: how many more voters may fail before writes stop";
+            let metric = encoder.encode_descriptor("tolerated_failures", help, None, MetricType::Gauge)?;
+            ConstGauge::new(signed(failures as u64)).encode(metric)?;
         }
         if !status.followers.is_empty() {
             let help = "Entries of the leader's log that a follower lacks";

@@ -172,6 +172,19 @@ pub(super) struct WriteTimes {
     pub(super) of_successors: Vec<(Duration, NodeId)>,
 }
 
+/// How many of the voters that answer may fail before writes stop. Only a leader knows.
+pub(super) fn tolerated_failures(status: &Status) -> Option<usize> {
+    if status.role != Role::Leader {
+        return None;
+    }
+    let answers = |id: &&NodeId| {
+        **id == status.id || status.followers.iter().any(|it| it.id == **id && it.silent_for < status.election_timeout)
+    };
+    let spare = |voters: &[NodeId]| voters.iter().filter(answers).count().saturating_sub(voters.len() / 2 + 1);
+    let sets = [status.membership.voters(), status.membership.outgoing()];
+    sets.into_iter().filter(|voters| !voters.is_empty()).map(spare).min()
+}
+
 /// Since when this node has had no room while the cluster has.
 #[derive(Debug, Default)]
 pub(super) struct Shortage(Option<Instant>);

@@ -32,12 +32,15 @@ pub(super) async fn begin(
         let _permit = permit;
         let Node { exports_snapshots, data_dir, kv_service, .. } = &*node;
         if *exports_snapshots {
-            return view.read(|state| export(state, data_dir, |size| Ok(pieces.expecting(size))));
+            view.read(|state| export(state, data_dir, |size| Ok(pieces.expecting(size))))?;
+        } else {
+            // The size of our own format is not known before its end. `etcdctl` takes a backup only with a hash.
+            let mut hashed = Hashed::new(pieces.expecting(kv_service.store().size()));
+            write_backup(view, &mut hashed)?;
+            hashed.finish()?;
         }
-        // The size of our own format is not known before its end. `etcdctl` takes a backup only with a hash.
-        let mut hashed = Hashed::new(pieces.expecting(kv_service.store().size()));
-        write_backup(view, &mut hashed)?;
-        hashed.finish()
+        kv_service.note_backup();
+        Ok(())
     };
     Ok(send(write, template, READ_WITHIN, async move { api.stopping().await }))
 }

@@ -6,7 +6,7 @@ use std::io::{self, Write};
 use std::sync::Arc;
 use std::sync::mpsc::{self, Receiver, Sender};
 use std::thread;
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, SystemTime};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -37,6 +37,8 @@ pub(super) struct Backups {
     /// The way to the thread of each. `None` once the node stops.
     threads: Mutex<Option<BTreeMap<Key, Sender<Ask>>>>,
     requests: Arc<Semaphore>,
+    /// When this node last sent a whole backup, at any port.
+    pub(super) last_sent: Mutex<Option<SystemTime>>,
 }
 
 /// A request for the piece with this number.
@@ -47,7 +49,11 @@ struct Ask {
 
 impl Default for Backups {
     fn default() -> Self {
-        Backups { threads: Mutex::new(Some(BTreeMap::new())), requests: Arc::new(Semaphore::new(MAX_REQUESTS)) }
+        Backups {
+            threads: Mutex::new(Some(BTreeMap::new())),
+            requests: Arc::new(Semaphore::new(MAX_REQUESTS)),
+            last_sent: Mutex::new(None),
+        }
     }
 }
 
@@ -95,7 +101,9 @@ impl Backups {
         let (thread, asks) = mpsc::channel();
         let (backups, own_key) = (self.clone(), key.clone());
         let spawned = thread::Builder::new().name("backup".into()).spawn(move || {
-            Pieces::new(asks, TIMEOUT).send(|out| write_backup(view, out));
+            if Pieces::new(asks, TIMEOUT).send(|out| write_backup(view, out)) {
+                *backups.last_sent.lock() = Some(SystemTime::now());
+            }
             if let Some(threads) = &mut *backups.threads.lock() {
                 threads.remove(&own_key);
             }
@@ -136,8 +144,9 @@ impl Pieces {
         Pieces { asks, timeout, next: Vec::new(), number: 0, previous: Bytes::new(), is_abandoned: false }
     }
 
-    /// Sends what `write` writes, and then an empty piece; or else the error of `write`.
-    fn send(mut self, write: impl FnOnce(&mut dyn Write) -> io::Result<()>) {
+    /// Sends what `write` writes, and then an empty piece; or else the error of `write`. Returns whether the
+    /// client has got it all.
+    fn send(mut self, write: impl FnOnce(&mut dyn Write) -> io::Result<()>) -> bool {
         let mut sent = write(&mut self);
         if !self.next.is_empty() {
             sent = sent.and_then(|()| self.send_next());
@@ -146,7 +155,9 @@ impl Pieces {
             tracing::warn!(%error, "a backup has failed");
             // The client may be gone.
             let _ = self.respond(Response::BadRequest(format!("the backup has failed: {error}")));
+            return false;
         }
+        true
     }
 
     fn send_next(&mut self) -> io::Result<()> {

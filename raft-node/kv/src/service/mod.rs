@@ -24,7 +24,7 @@ mod users;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU64};
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 pub use admission::{ALARM, Rules};
 use backups::Backups;
@@ -215,6 +215,16 @@ impl KvService {
     /// Gives up the backups in progress, for which a node that stops would wait.
     pub fn stop(&self) {
         self.backups.stop();
+    }
+
+    /// When this node last sent a whole backup, if it has since its start.
+    pub fn last_backup(&self) -> Option<SystemTime> {
+        *self.backups.last_sent.lock()
+    }
+
+    /// For a backup that was sent at another port.
+    pub fn note_backup(&self) {
+        *self.backups.last_sent.lock() = Some(SystemTime::now());
     }
 
     pub fn raft(&self) -> &Raft {
