@@ -21,8 +21,10 @@ use crate::quic::session::{self, Outcome};
 use crate::quic::tcp::is_tunnel;
 use crate::quic::{founding, loss, statement};
 use crate::text::harmless;
+use crate::tls::hosts::Excluded;
 use crate::tls::identity::TlsIdentity;
 use crate::tls::names::CertifiedName;
+use crate::tls::pair::Shown;
 
 /// Timeout of the first handshake; doubles with each failure.
 ///
@@ -138,6 +140,8 @@ impl Dial {
             let own = hosts.statement(Some(node).filter(|node| *node != ANY_NODE));
             let sent = tokio::time::timeout(timeout, statement::state(&self.tls, &connection, &own)).await;
             sent.map_err(|_| DialError::Timeout { node, address })?;
+        } else if self.tls.revokes(&Shown::one(statement::chain(&connection))) {
+            return Err(DialError::Untrusted { node, address, reason: Excluded::Revoked.to_string() });
         }
         Ok(connection)
     }

@@ -639,6 +639,9 @@ async fn identify(shared: &Shared, connection: &Connection) -> Result<Option<Cal
     let tls = shared.tls.borrow().clone();
     let Some(hosts) = tls.hosts() else {
         let shown = Shown::one(statement::chain(connection));
+        if tls.revokes(&shown) {
+            return Err(unnamed(Excluded::Revoked.to_string()));
+        }
         return Ok(Some(Caller { name: certified_name(connection).map_err(unnamed)?, stated_address: None, shown }));
     };
     let identified = identify_by_host(shared, &tls, hosts, connection);

@@ -126,7 +126,7 @@ pub(crate) async fn check_caller(
 
 /// Returns when the identity in use revokes a certificate of the other end.
 pub(crate) async fn revoked(mut tls: watch::Receiver<TlsIdentity>, shown: &Shown) {
-    if tls.wait_for(|tls| tls.hosts_for(shown).is_some_and(|hosts| hosts.revokes(shown))).await.is_err() {
+    if tls.wait_for(|tls| tls.revokes(shown)).await.is_err() {
         std::future::pending::<()>().await;
     }
 }

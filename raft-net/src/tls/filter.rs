@@ -1,16 +1,14 @@
 //! Which certificates are refused although their authority has signed them: by a revocation list, or by their names.
 
-use std::collections::BTreeSet;
 use std::path::PathBuf;
 
 use rustls::pki_types::{CertificateDer, ServerName};
 use rustls::server::ParsedCertificate;
 use x509_parser::der_parser::asn1_rs::Tag;
-use x509_parser::prelude::{CertificateRevocationList, FromDer as _, GeneralName, X509Certificate};
+use x509_parser::prelude::{FromDer as _, GeneralName, X509Certificate};
 
-use crate::tls::identity::{TlsError, read};
-
-const WHAT: &str = "revocation list";
+use crate::tls::identity::TlsError;
+use crate::tls::revocation::RevocationList;
 
 /// The default refuses nothing.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -43,29 +41,17 @@ pub enum Excluded {
 #[derive(Debug, Default)]
 pub(crate) struct Filter {
     restrictions: Restrictions,
-    /// Serial numbers.
-    revoked: BTreeSet<Vec<u8>>,
+    revoked: RevocationList,
 }
 
 impl Filter {
-    /// A list can only refuse, and comes from the operator. So its version, dates, issuer and signature do not count,
-    /// and no fault in these lets a revoked certificate pass.
     pub(crate) fn load(restrictions: &Restrictions) -> Result<Self, TlsError> {
-        let mut revoked = BTreeSet::new();
-        if let Some(path) = &restrictions.revocation_list {
-            let file = read(path)?;
-            for der in file.revocation_lists(WHAT)? {
-                let damaged = |_| file.unusable(WHAT, "it holds a damaged list: has a line been lost or changed?");
-                let (_, list) = CertificateRevocationList::from_der(&der).map_err(damaged)?;
-                revoked.extend(list.iter_revoked_certificates().map(|entry| entry.serial().to_bytes_be()));
-            }
-        }
-        Ok(Filter { restrictions: restrictions.clone(), revoked })
+        let revoked = restrictions.revocation_list.as_deref().map(RevocationList::load).transpose()?;
+        Ok(Filter { restrictions: restrictions.clone(), revoked: revoked.unwrap_or_default() })
     }
 
     pub(crate) fn revokes(&self, chain: &[CertificateDer<'_>]) -> bool {
-        let is_listed = |it: X509Certificate<'_>| self.revoked.contains(&it.serial.to_bytes_be());
-        !self.revoked.is_empty() && chain.iter().filter_map(parse).any(is_listed)
+        self.revoked.revokes(chain)
     }
 
     /// `chain` is what the other end has shown, its own certificate first.

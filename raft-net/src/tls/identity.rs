@@ -24,8 +24,9 @@ use crate::tls::explain::{malformed, out_of_date};
 use crate::tls::hosts::Hosts;
 use crate::tls::mixed::{ByName, SecretPeers};
 use crate::tls::names::{CertifiedName, NameError, PeerIdentity, valid_until};
-use crate::tls::pair::{Binding, Proof, Use};
+use crate::tls::pair::{Binding, Proof, Shown, Use};
 use crate::tls::pem::Source;
+use crate::tls::revocation::RevocationList;
 
 /// ALPN protocol between nodes.
 ///
@@ -175,6 +176,8 @@ pub struct TlsIdentity {
     roots: Arc<RootCertStore>,
     chain: Vec<CertificateDer<'static>>,
     key: Arc<PrivateKeyDer<'static>>,
+    /// Empty if the certificate names hosts: then `hosts` has the list.
+    revoked: Arc<RevocationList>,
     /// There if the certificate names hosts. Then `name` is what this node states.
     hosts: Option<Arc<Hosts>>,
     /// There if the node shows [another certificate](crate::tls::pair) when it dials.
@@ -240,7 +243,34 @@ impl TlsIdentity {
         let valid_until = valid_until(counted.map(|certificate| &**certificate)).map_err(unnamed)?;
         let (roots, key) = (Arc::new(roots), Arc::new(private_key));
         let secret_peers = Arc::new(SecretPeers::Any);
-        Ok(TlsIdentity { name, origin, valid_until, roots, chain, key, hosts, client: None, other: None, secret_peers })
+        Ok(TlsIdentity {
+            name,
+            origin,
+            valid_until,
+            roots,
+            chain,
+            key,
+            revoked: Arc::default(),
+            hosts,
+            client: None,
+            other: None,
+            secret_peers,
+        })
+    }
+
+    /// Refuses the nodes and clients whose certificates are in `list`. A transport that gets the result also ends its
+    /// connections with them.
+    #[must_use]
+    pub fn revoking(self, list: RevocationList) -> Self {
+        TlsIdentity { revoked: Arc::new(list), ..self }
+    }
+
+    /// Whether a certificate that the other end has `shown` is revoked.
+    pub(crate) fn revokes(&self, shown: &Shown) -> bool {
+        match self.hosts_for(shown) {
+            Some(hosts) => hosts.revokes(shown),
+            None => shown.chains().any(|chain| self.revoked.revokes(chain)),
+        }
     }
 
     pub(super) fn checked(self) -> Result<Self, TlsError> {
@@ -272,8 +302,9 @@ impl TlsIdentity {
     /// must pass as a client and as a server. Verifies signatures, which takes up to a few milliseconds.
     ///
     /// # Errors
-    /// [`TlsError::Expired`] or [`TlsError::NotYetValid`], with the date and `now` in words. Anything else is found when
-    /// the identity is loaded.
+    /// [`TlsError::Expired`] or [`TlsError::NotYetValid`], with the date and `now` in words; or
+    /// [`TlsError::Untrusted`] if our own list [revokes](Self::revoking) the certificate. Anything else is found when the
+    /// identity is loaded.
     pub fn check_at(&self, now: SystemTime) -> Result<(), TlsError> {
         let now = UnixTime::since_unix_epoch(now.duration_since(UNIX_EPOCH).unwrap_or_default());
         if self.hosts.is_some() {
@@ -281,6 +312,10 @@ impl TlsIdentity {
                 let own = self.used_as(usage);
                 self.verify(&own.chain, usage, now).map_err(|error| own.refused(error))
             });
+        }
+        if self.revoked.revokes(&self.chain) {
+            let reason = "it is revoked: replace it by a new one".to_owned();
+            return Err(TlsError::Untrusted { cert: self.origin.clone(), reason });
         }
         let (own, intermediates) = (&self.chain[0], &self.chain[1..]);
         verifier(self.roots.clone())?

@@ -11,6 +11,7 @@ pub(crate) mod names;
 pub(crate) mod pair;
 mod pem;
 pub mod pki;
+mod revocation;
 #[doc(hidden)]
 pub mod tcp;
 #[doc(hidden)]

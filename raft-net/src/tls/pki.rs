@@ -18,6 +18,8 @@ use crate::durable;
 use crate::tls::identity::{TlsError, TlsIdentity, provider};
 use crate::tls::names::{CertifiedName, NameError, PeerIdentity};
 use crate::tls::pem::{self, Source};
+use crate::tls::revocation::key_id;
+pub use crate::tls::revocation::{NotASerial, RevocationList, Serial};
 
 const DAY: Duration = Duration::from_hours(24);
 
@@ -80,11 +82,12 @@ impl Credentials {
 /// Signs certificates. Anyone who has its key can become any node of any cluster that trusts it.
 pub struct CertificateAuthority {
     credentials: Credentials,
-    issuer: Issuer<'static, AuthorityKey>,
+    pub(super) issuer: Issuer<'static, AuthorityKey>,
+    pub(super) key_id: rcgen::KeyIdMethod,
 }
 
 /// Signs with the TLS library, which reads more forms of keys than the one that makes certificates.
-struct AuthorityKey {
+pub(super) struct AuthorityKey {
     signer: Box<dyn Signer>,
     algorithm: &'static rcgen::SignatureAlgorithm,
     public_key: Vec<u8>,
@@ -166,7 +169,8 @@ impl CertificateAuthority {
         .ok_or(rcgen::Error::UnsupportedSignatureAlgorithm)?;
         let (_, parsed) = X509Certificate::from_der(&certificates[own]).map_err(|_| NameError::NotACertificate)?;
         let key = AuthorityKey { signer, algorithm, public_key: parsed.public_key().subject_public_key.data.to_vec() };
-        Ok(CertificateAuthority { credentials, issuer: Issuer::from_ca_cert_der(&certificates[own], key)? })
+        let issuer = Issuer::from_ca_cert_der(&certificates[own], key)?;
+        Ok(CertificateAuthority { credentials, issuer, key_id: key_id(&parsed) })
     }
 
     /// The authority's own certificate, which every node and client needs, and its key, which must stay secret.

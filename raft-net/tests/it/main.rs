@@ -21,6 +21,7 @@ mod refusals;
 mod relay;
 mod reports;
 mod requests;
+mod revocation;
 mod snapshots;
 mod support;
 mod tcp;

@@ -114,11 +114,15 @@ impl Certificates<TlsIdentity> {
     }
 
     fn of_node(files: TlsFiles, cluster: String, id: NodeId) -> Result<Self> {
-        Self::new(vec![files.cert.clone(), files.key.clone(), files.ca.clone()], move || {
+        let watched = [&files.cert, &files.key, &files.ca].into_iter().chain(&files.crl).cloned().collect();
+        let loaded = Self::new(watched, move || {
             let tls = files.load()?;
             tls.expect_node(&cluster, id)?;
             Ok(tls)
-        })
+        })?;
+        // A node does not start with a revoked certificate. One that runs takes such a list, for its other entries.
+        loaded.current.borrow().check_at(SystemTime::now())?;
+        Ok(loaded)
     }
 }
 
@@ -218,7 +222,7 @@ mod tests {
     fn files_that_were_replaced_are_read_once_they_are_whole_and_only_if_they_are_ours() {
         let dir = tempfile::tempdir().unwrap();
         let file = |name: &str| dir.path().join(name);
-        let files = TlsFiles { ca: file("ca"), cert: file("cert"), key: file("key") };
+        let files = TlsFiles { ca: file("ca"), cert: file("cert"), key: file("key"), crl: None };
         let ca = CertificateAuthority::generate(DEFAULT_VALIDITY).unwrap();
         fs::write(&files.ca, &ca.credentials().cert_pem).unwrap();
         let issue = |id, days: u64| ca.issue_node("c", NodeId(id), Duration::from_hours(24 * days)).unwrap();

@@ -76,8 +76,14 @@ pub(super) struct EtcdSection {
 }
 
 impl EtcdSection {
-    /// `own` is where the other nodes reach this one, if that is known.
-    pub(super) fn validate(self, source: &Source<'_>, own: Option<&str>) -> Result<EtcdConfig, ConfigError> {
+    /// `own` is where the other nodes reach this one, if that is known. `crl` is the list in `[tls]`, which applies to
+    /// this port too.
+    pub(super) fn validate(
+        self,
+        source: &Source<'_>,
+        own: Option<&str>,
+        crl: Option<PathBuf>,
+    ) -> Result<EtcdConfig, ConfigError> {
         let listen = self
             .listen
             .ok_or_else(|| source.invalid("etcd.listen", "is missing: a TCP address, like \"0.0.0.0:2379\""))?;
@@ -92,7 +98,7 @@ impl EtcdSection {
             )),
         };
         let (ca, cert, key) = (file("etcd.ca", self.ca)?, file("etcd.cert", self.cert)?, file("etcd.key", self.key)?);
-        let tls = ca.zip(cert).zip(key).map(|((ca, cert), key)| TlsFiles { ca, cert, key });
+        let tls = ca.zip(cert).zip(key).map(|((ca, cert), key)| TlsFiles { ca, cert, key, crl });
         let scheme = if tls.is_some() { "https" } else { "http" };
         let address = match (self.advertise.as_deref().map(str::trim), own.and_then(|own| own.rsplit_once(':'))) {
             (Some(url), _) => {
@@ -134,8 +140,9 @@ impl EtcdSection {
         if token_ttl < Duration::from_secs(1) {
             return Err(source.invalid("etcd.token_ttl_ms", "must be at least 1 s; write its unit, like \"300s\""));
         }
-        let settings = tls.clone().map(|TlsFiles { ca, cert, key }| {
+        let settings = tls.clone().map(|TlsFiles { ca, cert, key, crl }| {
             let mut settings = ServerSettings::new(Some(ca), cert, key);
+            settings.restrictions.revocation_list = crl;
             settings.is_client_cert_optional = self.client_cert_optional;
             settings
         });

@@ -32,6 +32,7 @@ pub use etcd::EtcdConfig;
 pub use node::{EngineName, Limits, LogFormat, LogSettings, NodeConfig, Overrides};
 use raft_core::NodeId;
 use raft_net::TlsIdentity;
+use raft_net::pki::RevocationList;
 use raft_node_cluster::address;
 pub use raft_node_cluster::address::is_address;
 use serde::Deserialize;
@@ -94,6 +95,8 @@ pub struct TlsFiles {
     pub cert: PathBuf,
     /// Key of the own certificate, PEM.
     pub key: PathBuf,
+    /// Revocation lists, PEM or DER.
+    pub crl: Option<PathBuf>,
 }
 
 impl TlsFiles {
@@ -102,7 +105,8 @@ impl TlsFiles {
     /// # Errors
     /// A file is missing, or is not valid.
     pub fn load(&self) -> Result<TlsIdentity, raft_net::TlsError> {
-        TlsIdentity::load(&self.ca, &self.cert, &self.key)
+        let revoked = self.crl.as_deref().map(RevocationList::load).transpose()?;
+        Ok(TlsIdentity::load(&self.ca, &self.cert, &self.key)?.revoking(revoked.unwrap_or_default()))
     }
 
     fn validate(self, source: &Source<'_>) -> Result<Self, ConfigError> {
@@ -110,6 +114,7 @@ impl TlsFiles {
             ca: source.file("tls.ca", &self.ca)?,
             cert: source.file("tls.cert", &self.cert)?,
             key: source.file("tls.key", &self.key)?,
+            crl: self.crl.map(|crl| source.file("tls.crl", &crl)).transpose()?,
         })
     }
 }

@@ -499,12 +499,13 @@ impl NodeConfig {
             format: overrides.log_format.unwrap_or(log.format),
         };
         let metrics_listen = metrics.listen.map(|text| source.address("metrics.listen", &text, parse_listen_address));
-        let etcd = etcd.map(|etcd| etcd.validate(source, peers.get(&id).map(String::as_str))).transpose()?;
+        let tls = tls.validate(source)?;
+        let own = peers.get(&id).map(String::as_str);
+        let etcd = etcd.map(|etcd| etcd.validate(source, own, tls.crl.clone())).transpose()?;
         if storage.history_retention_ms.is_some_and(|ms| ms < 1000) {
             let problem = "must be at least a second; write its unit, like \"1h\", or leave it out to keep everything";
             return Err(source.invalid("storage.history_retention_ms", problem));
         }
-        let tls = tls.validate(source)?;
         let port = etcd.as_ref().and_then(|etcd| etcd.tls.as_ref());
         let has_other_authority = port.is_some_and(|port| !raft_net::tcp::is_among(&port.ca, &tls.ca));
         access.validate(source, &cluster, has_other_authority)?;
