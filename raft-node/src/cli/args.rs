@@ -9,8 +9,8 @@ use clap::{Args, Subcommand, ValueEnum};
 use raft_node::config::flags::parse_listen_address;
 use raft_node::config::{EngineName, LogFormat};
 
-use super::bump;
 use super::values::{DAYS, parse_days, parse_duration, parse_host, parse_ttl};
+use super::{bump, revoke};
 
 /// Flags override the file.
 #[derive(Debug, Args)]
@@ -95,7 +95,7 @@ pub(super) struct RestoreArgs {
 
 #[derive(Debug, Subcommand)]
 pub(super) enum CertCommand {
-    /// Make the authority of a cluster: ca.pem for everybody, ca.key for nobody but you
+    /// Make the authority of a cluster: ca.pem for everybody, ca.key for nobody but you, and an empty revocation list
     Ca {
         /// Name of the cluster: lower-case letters, digits, hyphens
         #[arg(long)]
@@ -132,6 +132,15 @@ pub(super) enum CertCommand {
         hosts: Vec<String>,
         #[command(flatten)]
         out: OutArgs,
+    },
+    /// Add certificates to the revocation list, crl.pem in the authority's folder
+    ///
+    /// Then copy the list to every node. Within seconds a node refuses these certificates, and ends their connections.
+    Revoke {
+        #[command(flatten)]
+        authority: AuthorityArgs,
+        #[command(flatten)]
+        revoked: revoke::Revoked,
     },
 }
 

@@ -5,11 +5,11 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail};
 use raft_core::NodeId;
-use raft_net::pki::{CertificateAuthority, Credentials};
+use raft_net::pki::{CertificateAuthority, Credentials, RevocationList};
 use raft_net::{TlsIdentity, durable};
 use raft_node::config::flags::read_text;
 
-use super::{AuthorityArgs, CertCommand, Done, OutArgs, output};
+use super::{AuthorityArgs, CertCommand, Done, OutArgs, output, revoke};
 
 /// Holds the name of the cluster beside the authority's certificate, so that it need not be given again.
 pub(super) const CLUSTER_FILE: &str = "ca.cluster";
@@ -19,7 +19,7 @@ pub(super) fn run(command: CertCommand) -> Result<Done> {
     Ok(Done::Ok)
 }
 
-/// Makes a certificate and its key. Returns the names of the files, each on a line.
+/// Makes a certificate and its key. Returns the names of the files, each on a line; or what a revocation has done.
 pub(super) fn make(command: CertCommand) -> Result<String> {
     match command {
         CertCommand::Ca { cluster, out } => {
@@ -27,28 +27,43 @@ pub(super) fn make(command: CertCommand) -> Result<String> {
             raft_net::CertifiedName::node(cluster.as_str(), NodeId(1)).dns_name()?;
             let authority = CertificateAuthority::generate(out.validity())?;
             let written = write(&out, "ca", authority.credentials())?;
+            let list = out.dir.join(revoke::LIST_FILE);
+            if !list.exists() {
+                revoke::write_list(&authority, &RevocationList::default(), &list)?;
+            }
             let file = out.dir.join(CLUSTER_FILE);
             durable::write(&file, format!("{cluster}\n"), durable::ORDINARY)
                 .with_context(|| format!("cannot write {}", file.display()))?;
             Ok(written)
         }
-        CertCommand::Node { authority, id, out } => {
-            let (authority, cluster) = load(&authority)?;
+        CertCommand::Node { authority: from, id, out } => {
+            let (authority, cluster) = load(&from)?;
             let credentials = authority.issue_node(&cluster, NodeId(id), out.validity())?;
             check(&authority, &credentials)?;
-            write(&out, &format!("node-{id}"), &credentials)
+            hand_out(&from, &out, &format!("node-{id}"), &credentials)
         }
-        CertCommand::Client { authority, name, out } => {
-            let (authority, cluster) = load(&authority)?;
+        CertCommand::Client { authority: from, name, out } => {
+            let (authority, cluster) = load(&from)?;
             let credentials = authority.issue_client(&cluster, &name, out.validity())?;
             check(&authority, &credentials)?;
-            write(&out, &format!("client-{name}"), &credentials)
+            hand_out(&from, &out, &format!("client-{name}"), &credentials)
         }
-        CertCommand::Etcd { authority, hosts, out } => {
-            let (authority, _) = load(&authority)?;
-            write(&out, "etcd", &authority.issue_server(&hosts, out.validity())?)
+        CertCommand::Etcd { authority: from, hosts, out } => {
+            let (authority, _) = load(&from)?;
+            hand_out(&from, &out, "etcd", &authority.issue_server(&hosts, out.validity())?)
         }
+        CertCommand::Revoke { authority: from, revoked } => revoke::run(&load(&from)?.0, &from.dir, revoked),
     }
+}
+
+/// Like [`write`], and leaves a copy of the certificate with its authority.
+fn hand_out(authority: &AuthorityArgs, out: &OutArgs, name: &str, credentials: &Credentials) -> Result<String> {
+    let written = write(out, name, credentials)?;
+    // The authority's folder may be read-only.
+    if let Err(error) = revoke::keep_copy(&authority.dir, name, credentials) {
+        output::hint(&output::labelled("warning", &format!("{error:#}. To revoke the certificate, keep a copy of it")));
+    }
+    Ok(written)
 }
 
 impl OutArgs {
@@ -57,7 +72,7 @@ impl OutArgs {
     }
 }
 
-fn load(args: &AuthorityArgs) -> Result<(CertificateAuthority, String)> {
+pub(super) fn load(args: &AuthorityArgs) -> Result<(CertificateAuthority, String)> {
     if args.dir.is_file() {
         bail!("{} is a file: --ca takes the folder with ca.pem, ca.key and {CLUSTER_FILE}", args.dir.display());
     }

@@ -57,7 +57,7 @@ pub(super) enum Command {
         #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
         flags: Vec<OsString>,
     },
-    /// Make a private certificate authority and certificates
+    /// Make a private certificate authority and certificates, or revoke one
     #[command(subcommand)]
     Cert(CertCommand),
     /// Set a key

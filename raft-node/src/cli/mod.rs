@@ -28,6 +28,7 @@ mod parent;
 mod progress;
 mod recover;
 mod restore;
+mod revoke;
 mod scratch;
 mod serve;
 mod settings;

@@ -74,7 +74,8 @@ fn check_certificates(config: &NodeConfig) -> Result<()> {
     let of_etcd = config.etcd.as_ref().and_then(|etcd| etcd.tls.as_ref());
     for (section, files) in [("tls", Some(&config.tls)), ("etcd", of_etcd)] {
         let Some(files) = files else { continue };
-        for (key, path) in [("ca", &files.ca), ("cert", &files.cert), ("key", &files.key)] {
+        let crl = files.crl.as_ref().map(|path| ("crl", path));
+        for (key, path) in [("ca", &files.ca), ("cert", &files.cert), ("key", &files.key)].into_iter().chain(crl) {
             if is_stream(path) {
                 bail!(
                     "`{section}.{key}` is {}, a pipe or a device, but must be a regular file: a node reads it again \
