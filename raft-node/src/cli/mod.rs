@@ -49,7 +49,7 @@ use clap::Parser as _;
 
 use self::args::{
     AuthorityArgs, BackupArgs, CertCommand, ClientArgs, OfflineArgs, OutArgs, RecoverArgs, RestoreArgs, ServeArgs,
-    SnapshotArgs, TransferArgs,
+    SnapshotArgs, StatusArgs, TransferArgs,
 };
 use self::exit::{Done, report};
 use self::grammar::{Cli, Command};
@@ -94,7 +94,7 @@ fn run(cli: Cli) -> ExitCode {
         Command::History(command) => history::run(&command),
         Command::Upgrade(command) => upgrade::run(&command),
         Command::Import(args) => import::run(&args),
-        Command::Status(args) => status::run(&args.client, args.timings),
+        Command::Status(args) => status::run(&args),
         Command::Verify(args) => verify::run(&args),
         Command::Member(args) => member::run(&args),
         Command::Transfer(args) => commands::transfer(&args),

@@ -1,5 +1,7 @@
 //! `raft-node status`: every node is asked, and each line says what that node knows of itself.
 
+mod can_stop;
+
 use std::collections::BTreeMap;
 
 use anyhow::{Result, bail};
@@ -12,20 +14,23 @@ use raft_node_cluster::monitoring::text::{lacks, size};
 use serde_json::{Value, json};
 
 use super::commands::reason;
-use super::{ClientArgs, Done, commands, output, verify};
+use super::{ClientArgs, Done, StatusArgs, commands, output, verify};
 
 type Answers = BTreeMap<NodeId, Result<NodeStatus, Error>>;
 
 const HEADERS: [&str; 11] =
     ["NODE", "ROLE", "TERM", "LEADER", "START", "COMMIT", "APPLIED", "DURABLE", "LAST", "FREE", "NOTE"];
 
-pub(super) fn run(args: &ClientArgs, timings: bool) -> Result<Done> {
+pub(super) fn run(args: &StatusArgs) -> Result<Done> {
+    let StatusArgs { client: args, timings, can_stop } = args;
     commands::with_client(args, false, async |client| {
         let answers = client.status_of_all().await;
-        if args.json {
+        if can_stop.is_some() {
+            // The verdict is all that is printed.
+        } else if args.json {
             output::json(&as_json(&answers))?;
         } else {
-            let table = if timings { timings_table(&answers) } else { as_table(&answers) };
+            let table = if *timings { timings_table(&answers) } else { as_table(&answers) };
             output::text(table.trim_end())?;
         }
         if let Some([one, other]) = separate_leaders(&answers) {
@@ -38,9 +43,23 @@ pub(super) fn run(args: &ClientArgs, timings: bool) -> Result<Done> {
             output::hint(&note);
         }
         verify::check_histories(answers.values().flatten())?;
+        if let Some(id) = can_stop {
+            return say_if_can_stop(args, NodeId(*id), &answers);
+        }
         let led = answers.values().flatten().any(NodeStatus::is_leader);
         Ok(if led { Done::Ok } else { Done::NoLeader })
     })
+}
+
+fn say_if_can_stop(args: &ClientArgs, id: NodeId, answers: &Answers) -> Result<Done> {
+    let leaders = answers.values().flatten().filter(|status| status.is_leader());
+    let Some(leader) = leaders.max_by_key(|status| status.term) else {
+        output::notice(args, "error", &format!("do not stop node {id}: no node that answers leads"));
+        return Ok(Done::NoLeader);
+    };
+    let why = can_stop::judge(id, leader, answers)?;
+    output::line(args, &json!({ "node": id, "can_stop": true }), &why)?;
+    Ok(Done::Ok)
 }
 
 fn as_json(answers: &Answers) -> Value {

@@ -1,0 +1,108 @@
+//! `raft-node status --can-stop`: whether the cluster goes on without one node. No I/O.
+
+use anyhow::{Context as _, Result, ensure};
+use raft_core::NodeId;
+use raft_node::client::protocol::NodeStatus;
+
+use super::Answers;
+
+/// A voter that lacks more entries would hold up writes until it has them. Under load it always lacks some.
+const BEHIND: u64 = 10_000;
+
+/// Returns why the cluster goes on without node `id`, or fails with why it may not.
+pub(super) fn judge(id: NodeId, leader: &NodeStatus, answers: &Answers) -> Result<String> {
+    ensure!(leader.members.contains_key(&id), "node {id} is no member: `raft-node member list` shows the members");
+    let is_settled = leader.membership_index <= leader.commit_index
+        && leader.members.values().all(|member| member.is_voter() || member.is_learner());
+    ensure!(is_settled, "do not stop node {id} yet: a change of the members is under way");
+
+    let voters: Vec<_> = leader.members.iter().filter(|(_, member)| member.is_voter()).map(|(id, _)| *id).collect();
+    let mut serving = 0;
+    let mut reasons = Vec::new();
+    for &other in voters.iter().filter(|other| **other != id) {
+        match check_voter(other, leader, answers) {
+            Ok(()) => serving += 1,
+            Err(why) => reasons.push(format!("node {other} {why}")),
+        }
+    }
+    let needed = voters.len() / 2 + 1;
+    let count = format!("{serving} of {} voters would serve, and writes need {needed}", voters.len());
+    reasons.insert(0, format!("do not stop node {id}: {count}"));
+    ensure!(serving >= needed, reasons.join("\n"));
+    Ok(format!("node {id} can be stopped: {count}"))
+}
+
+/// Fails unless a majority can count on this voter now.
+fn check_voter(id: NodeId, leader: &NodeStatus, answers: &Answers) -> Result<()> {
+    let status = answers.get(&id).and_then(|answer| answer.as_ref().ok()).context("does not answer")?;
+    ensure!(status.not_ready.is_empty(), "is not ready: {}", status.not_ready);
+    let is_the_member = leader.members.get(&id).is_some_and(|member| member.identity == status.identity);
+    let follows = status.leader == Some(leader.node) && status.term == leader.term;
+    ensure!(is_the_member && follows, "does not follow the leader, node {}", leader.node);
+    let lag = leader.lags.get(&id).copied().unwrap_or_default();
+    ensure!(lag.silent_ms == 0, "is not heard by the leader");
+    ensure!(!lag.needs_snapshot && lag.entries <= BEHIND, "lacks {} entries", lag.entries);
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use raft_node::client::protocol::{Lag, Member};
+
+    use super::*;
+
+    type Change = fn(&mut [NodeStatus]);
+
+    /// Node 1 leads the voters 1 to 3 and the learner 4. A node whose `role` is emptied does not answer.
+    fn verdict(id: u64, change: Change) -> String {
+        let member = |id| {
+            let role = if id == 4 { "learner" } else { "voter" }.to_owned();
+            (NodeId(id), Member { role, address: String::new(), name: String::new(), identity: 0 })
+        };
+        let mut nodes = [1, 2, 3, 4].map(|id| NodeStatus {
+            node: NodeId(id),
+            role: "any".into(),
+            leader: Some(NodeId(1)),
+            members: (1..=4).map(member).collect(),
+            ..NodeStatus::default()
+        });
+        change(&mut nodes);
+        let answers = nodes.iter().filter(|it| !it.role.is_empty()).map(|it| (it.node, Ok(it.clone()))).collect();
+        judge(NodeId(id), &nodes[0], &answers).unwrap_or_else(|error| format!("NO {error}"))
+    }
+
+    fn lag(nodes: &mut [NodeStatus], lag: Lag) {
+        nodes[0].lags.insert(NodeId(3), lag);
+    }
+
+    #[test]
+    fn a_node_can_stop_only_if_a_majority_of_other_voters_serves() {
+        let cases: [(Change, &str); 7] = [
+            (|nodes| nodes[2].role.clear(), "does not answer"),
+            (|nodes| nodes[2].not_ready = "no space".into(), "is not ready: no space"),
+            (|nodes| nodes[2].leader = None, "does not follow"),
+            (|nodes| nodes[2].identity = 7, "does not follow"),
+            (|nodes| lag(nodes, Lag { silent_ms: 900, ..Lag::default() }), "is not heard"),
+            (|nodes| lag(nodes, Lag { needs_snapshot: true, ..Lag::default() }), "lacks"),
+            (|nodes| lag(nodes, Lag { entries: BEHIND + 1, ..Lag::default() }), "lacks"),
+        ];
+        for (change, why) in cases {
+            for needed in [1, 2] {
+                let said = verdict(needed, change);
+                assert!(said.starts_with("NO") && said.contains(&format!("node 3 {why}")), "{said}");
+            }
+            for spare in [3, 4] {
+                assert!(verdict(spare, change).starts_with(&format!("node {spare} can be stopped")));
+            }
+        }
+        assert_eq!(verdict(1, |_| ()), "node 1 can be stopped: 2 of 3 voters would serve, and writes need 2");
+    }
+
+    #[test]
+    fn an_unknown_node_and_a_change_of_members_get_no_yes() {
+        assert!(verdict(5, |_| ()).starts_with("NO node 5 is no member"));
+        assert!(verdict(2, |nodes| nodes[0].membership_index = 1).ends_with("under way"));
+        let joint: Change = |nodes| nodes[0].members.get_mut(&NodeId(4)).unwrap().role = "incoming".into();
+        assert!(verdict(2, joint).ends_with("under way"));
+    }
+}
