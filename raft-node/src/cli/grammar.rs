@@ -33,7 +33,7 @@ pub(super) enum Command {
     ///
     /// The folders work wherever they are moved, and nothing in them has to be changed later. The file `data/NEW_CLUSTER`
     /// lets a node begin the cluster, and the node then deletes it. After that, a node that has lost its data waits to
-    /// be added again.
+    /// be added again. Each node serves its metrics on loopback, 2063 ports above its own port: at 9464 for 7401.
     Init(InitArgs),
     /// Let a node without data begin a cluster with its peers at its next start
     ///

@@ -1,9 +1,11 @@
 //! `raft-node init`: a folder for each node of a new cluster, and one for its client.
 
+mod addresses;
+mod further;
+
 use std::collections::BTreeMap;
 use std::fs::{self, DirBuilder};
 use std::io;
-use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 
@@ -11,8 +13,11 @@ use anyhow::{Context as _, Result, bail};
 use clap::Args;
 use raft_core::NodeId;
 use raft_net::durable;
-use raft_node::config::flags::{is_same_address, parse_listen_address, parse_peer_address};
+use raft_node::config::flags::is_same_address;
 
+use self::addresses::{listen, parse_node};
+use self::further::Further;
+use super::revoke::LIST_FILE;
 use super::templates::{CLIENT, Templates};
 use super::{AuthorityArgs, CertCommand, Done, OutArgs, cert, output, parse_days, values};
 use crate::daemon::new_cluster;
@@ -25,9 +30,27 @@ const TCP: &str = "\
 # Peers and clients whose UDP does not pass reach the node at the TCP port of the same number.
 tcp = true
 ";
+const CRL: &str = "\
+# `raft-node cert revoke` writes a new list. Copy that over this file; no restart is needed.
+crl = \"crl.pem\"
+";
+const RETENTION: &str = "
+[storage]
+# Older revisions are compacted. Without this key the history grows until somebody compacts it.
+history_retention_ms = \"1h\"
+";
 
 #[derive(Debug, Args)]
+#[command(args_conflicts_with_subcommands = true)]
 pub(super) struct InitArgs {
+    #[command(subcommand)]
+    further: Option<Further>,
+    #[command(flatten)]
+    new: Option<ClusterArgs>,
+}
+
+#[derive(Debug, Args)]
+struct ClusterArgs {
     /// Name of the cluster: lower-case letters, digits, hyphens
     #[arg(long, value_name = "NAME")]
     cluster: String,
@@ -40,21 +63,24 @@ pub(super) struct InitArgs {
     /// How many days the certificates are valid: 90, 90d or 1y
     #[arg(long, default_value_t = values::DAYS, value_parser = parse_days)]
     days: u32,
-    /// Serve etcd's v3 API too, with TLS, at this TCP port; further nodes on the same host take the ports after it
+    /// Serve etcd's v3 API too, with TLS, at this TCP port; further nodes on the same host take the ports after it.
+    /// The history is kept for an hour
     #[arg(long, value_name = "PORT", num_args = 0..=1, default_missing_value = "2379", value_parser = clap::value_parser!(u16).range(1..))]
     etcd: Option<u16>,
 }
 
-fn parse_node(text: &str) -> Result<(u64, String), String> {
-    let (id, address) = text.split_once('=').ok_or("must be an id and an address, like 1=10.0.0.1:7401")?;
-    let id = id.trim().parse().ok().filter(|id| *id > 0).ok_or("the id must be a number from 1 on")?;
-    Ok((id, parse_peer_address(address).map_err(|problem| format!("the address {problem}"))?))
+pub(super) fn run(args: &InitArgs) -> Result<Done> {
+    match (&args.further, &args.new) {
+        (Some(further), _) => further::run(further),
+        (None, Some(new)) => begin(new),
+        (None, None) => bail!("a new cluster needs --cluster, --node and --out"),
+    }
 }
 
-pub(super) fn run(args: &InitArgs) -> Result<Done> {
+fn begin(args: &ClusterArgs) -> Result<Done> {
     let nodes = distinct(&args.nodes)?;
     raft_net::CertifiedName::node(args.cluster.as_str(), NodeId(1)).dns_name().context("--cluster cannot be used")?;
-    let etcd = args.etcd.map(|port| etcd_addresses(&nodes, port)).transpose()?.unwrap_or_default();
+    let etcd = args.etcd.map(|port| addresses::for_etcd(&nodes, port)).transpose()?.unwrap_or_default();
     let out = args.out.display();
     let made = durable::create_dir_all(&args.out, 0o700);
     let mut found =
@@ -91,21 +117,6 @@ pub(super) fn run(args: &InitArgs) -> Result<Done> {
     Ok(Done::Ok)
 }
 
-fn host_of(address: &str) -> &str {
-    address.rsplit_once(':').map_or(address, |(host, _)| host)
-}
-
-/// Where each node serves etcd's API.
-fn etcd_addresses(nodes: &BTreeMap<u64, String>, first: u16) -> Result<BTreeMap<u64, String>> {
-    let address = |(id, own): (&u64, &String)| {
-        let before = nodes.range(..id).filter(|(_, other)| host_of(other) == host_of(own)).count();
-        let port =
-            u16::try_from(usize::from(first) + before).context("--etcd is too high for the nodes on one host")?;
-        Ok((*id, format!("{}:{port}", host_of(own))))
-    };
-    nodes.iter().map(address).collect()
-}
-
 fn distinct(given: &[(u64, String)]) -> Result<BTreeMap<u64, String>> {
     let mut nodes = BTreeMap::<u64, String>::new();
     for (id, address) in given {
@@ -122,7 +133,7 @@ fn distinct(given: &[(u64, String)]) -> Result<BTreeMap<u64, String>> {
 
 /// Writes all folders, and notes in `made` those that it has created.
 fn write(
-    args: &InitArgs,
+    args: &ClusterArgs,
     nodes: &BTreeMap<u64, String>,
     etcd: &BTreeMap<u64, String>,
     made: &mut Vec<PathBuf>,
@@ -139,23 +150,26 @@ fn write(
     let ca = folder("ca")?;
     cert::make(CertCommand::Ca { cluster: args.cluster.clone(), out: out(&ca) })?;
     let authority = || AuthorityArgs { dir: ca.clone() };
-    let copy_authority = |dir: &Path| durable::write(&dir.join("ca.pem"), fs::read(ca.join("ca.pem"))?, 0o644);
+    let copy = |name: &str, dir: &Path| durable::write(&dir.join(name), fs::read(ca.join(name))?, 0o644);
+    let metrics = addresses::for_metrics(nodes, etcd)?;
     let templates = Templates { cluster: &args.cluster, nodes, certificates: "" };
     for (&id, address) in nodes {
         let dir = folder(&format!("node-{id}"))?;
         cert::make(CertCommand::Node { authority: authority(), id, out: out(&dir) })?;
-        copy_authority(&dir)?;
+        copy("ca.pem", &dir)?;
+        copy(LIST_FILE, &dir)?;
         new_cluster::mark(&folder(&format!("node-{id}/{}", new_cluster::DATA_DIR))?)?;
         let more = if is_tcp_port_free(address, etcd) { [JOIN, TCP].concat() } else { JOIN.to_owned() };
         let mut text = templates.node(id, new_cluster::DATA_DIR, listen(address)?, &more);
+        text += CRL;
+        text += &Templates::metrics(metrics[&id]);
         if let Some(address) = etcd.get(&id) {
-            let own = values::parse_host(host_of(address)).map_err(anyhow::Error::msg)?;
-            let local = ["localhost", "127.0.0.1", "::1"].map(str::to_owned).into_iter().filter(|host| *host != own);
-            let hosts = [own.clone()].into_iter().chain(local).collect();
+            let hosts = addresses::certified_hosts(address)?;
             cert::make(CertCommand::Etcd { authority: authority(), hosts, out: out(&dir) })?;
             let security = format!(
                 "advertise = \"https://{address}\"\nca = \"ca.pem\"\ncert = \"etcd.pem\"\nkey = \"etcd.key\"\n"
             );
+            text += RETENTION;
             text += &Templates::etcd(listen(address)?, &security);
         }
         // Last, so that no node can be started from a folder that is not complete.
@@ -163,41 +177,11 @@ fn write(
     }
     let dir = folder("client")?;
     cert::make(CertCommand::Client { authority: authority(), name: CLIENT.to_owned(), out: out(&dir) })?;
-    copy_authority(&dir)?;
+    copy("ca.pem", &dir)?;
     Ok(durable::write(&dir.join("client.toml"), templates.client(), durable::ORDINARY)?)
 }
 
 /// Whether no node serves etcd's API at the host and the port of `address`.
 fn is_tcp_port_free(address: &str, etcd: &BTreeMap<u64, String>) -> bool {
     !etcd.values().any(|etcd| is_same_address(etcd, address))
-}
-
-/// Where a node listens that is reached at `address`: on all interfaces, because a machine behind a translated
-/// address does not have that itself. Only a loopback address stays as it is.
-fn listen(address: &str) -> Result<SocketAddr> {
-    let (host, port) = address.rsplit_once(':').context("an address has no port")?;
-    Ok(match parse_listen_address(address) {
-        Ok(own) if own.ip().is_loopback() => own,
-        _ if host.contains(':') => (Ipv6Addr::UNSPECIFIED, port.parse()?).into(),
-        _ => (Ipv4Addr::UNSPECIFIED, port.parse()?).into(),
-    })
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_node_listens_on_all_interfaces_unless_it_is_reached_by_loopback() {
-        for (address, expected) in [
-            ("127.0.0.2:1", "127.0.0.2:1"),
-            ("localhost:2", "127.0.0.1:2"),
-            ("[::1]:3", "[::1]:3"),
-            ("192.0.2.1:4", "0.0.0.0:4"),
-            ("db.example:5", "0.0.0.0:5"),
-            ("[2001:db8::1]:6", "[::]:6"),
-        ] {
-            assert_eq!(listen(address).unwrap().to_string(), expected);
-        }
-    }
 }

@@ -15,7 +15,7 @@ pub(super) struct Templates<'a> {
 }
 
 impl Templates<'_> {
-    /// A node's file. `more` follows the keys of `[node]`.
+    /// A node's file. `more` follows the keys of `[node]`. The last section is `[tls]`.
     pub(super) fn node(&self, id: u64, data_dir: &str, listen: SocketAddr, more: &str) -> String {
         let (cluster, peers, tls) = (self.cluster, self.addresses(), self.tls(&format!("node-{id}")));
         format!(
@@ -27,6 +27,13 @@ impl Templates<'_> {
     /// The section `[etcd]` of a node's file. `more` are its other keys.
     pub(super) fn etcd(listen: SocketAddr, more: &str) -> String {
         format!("\n[etcd]\nlisten = \"{listen}\"\n{more}")
+    }
+
+    /// The section `[metrics]` of a node's file.
+    pub(super) fn metrics(listen: SocketAddr) -> String {
+        let note =
+            "# The status page, /metrics and the probes. The port has no login, so only this machine reaches it.";
+        format!("\n[metrics]\n{note}\nlisten = \"{listen}\"\n")
     }
 
     /// The client's file.

@@ -123,6 +123,56 @@ async fn only_clients_of_the_cluster_are_served() {
 }
 
 #[tokio::test]
+async fn a_revoked_client_loses_its_connection_and_both_ports() {
+    let secured = Secured::start("").await;
+    let folder = &secured.folder;
+    folder.says("init client shop --ca out/ca --like out/client/client.toml --out shop", 0, "");
+    let shop = secured.api("out/ca", Some("shop/client-shop"));
+    shop.put("a", "1").await.unwrap();
+    let native = folder.start("watch a --config shop/client.toml");
+    eventually("it watches", async || {
+        shop.put("a", "seen").await.unwrap();
+        native.output().contains("seen").then_some(())
+    })
+    .await;
+
+    let copies = fs::read_dir(folder.path("out/ca/issued")).unwrap().map(|entry| entry.unwrap().path());
+    let copy = copies.map(|path| path.display().to_string()).find(|path| path.contains("/client-shop-")).unwrap();
+    folder.says(&format!("cert revoke --ca out/ca {copy}"), 0, "is revoked");
+    // A later revocation keeps the earlier one.
+    folder.says("cert revoke --ca out/ca --serial 01", 0, "is revoked");
+    fs::copy(folder.path("out/ca/crl.pem"), folder.path("out/node-1/crl.pem")).unwrap();
+    eventually("its open connection ends", async || shop.range(one("a")).await.err()).await;
+    secured.node.prints("the certificate was replaced").await;
+    folder.says("get a --config shop/client.toml", 4, "revoked");
+    secured.admin().put("a", "later").await.unwrap();
+    folder.says("get a --config out/client/client.toml", 0, "later");
+    assert!(!native.output().contains("later"));
+
+    let check = "serve --check --config out/node-1/node.toml";
+    folder.says("cert revoke --ca out/ca out/node-1/node-1.pem", 0, "is revoked");
+    fs::copy(folder.path("out/ca/crl.pem"), folder.path("out/node-1/crl.pem")).unwrap();
+    folder.says(check, 1, "it is revoked");
+    for list in ["out/ca/crl.pem", "out/node-1/crl.pem"] {
+        fs::write(folder.path(list), "").unwrap();
+    }
+    folder.says(check, 1, "revocation list");
+    folder.says("cert revoke --ca out/ca --serial 02", 1, "nothing was revoked");
+}
+
+#[test]
+fn a_further_node_has_its_own_etcd_url_and_certificate() {
+    let folder = Folder::new();
+    folder.says("init --cluster prod --out out --node 1=db-1:7401 --etcd", 0, "");
+    let said =
+        folder.says("init node 2=db-2:7401 --ca out/ca --like out/node-1/node.toml --out two", 0, "https://db-2:2379");
+    assert!(!said.contains("warning"), "{said}");
+    let file = fs::read_to_string(folder.path("two/node.toml")).unwrap();
+    assert!(file.contains(r#"history_retention_ms = "1h""#) && !file.contains("db-1"), "{file}");
+    folder.says("serve --check --config two/node.toml", 0, "wait to be added");
+}
+
+#[tokio::test]
 async fn access_decides_who_writes_and_administers() {
     const WRITES: [&str; 11] = [
         "etcdserverpb.KV/Put",
@@ -238,8 +288,8 @@ async fn the_certificate_of_the_port_is_checked_at_the_start() {
 
 #[tokio::test]
 async fn a_node_is_not_healthy_while_the_certificate_of_its_port_is_out_of_date() {
-    let metrics = free_tcp_address().unwrap();
-    let secured = Secured::start(&format!("[metrics]\nlisten = \"{metrics}\"\n")).await;
+    let secured = Secured::start("").await;
+    let metrics = SocketAddr::new(secured.address.ip(), secured.address.port() + 2063);
     let has_health = async |status: u16, words: &str| {
         let mut health = Http::send(metrics, "GET /health", "").await;
         (health.status == status && health.line().await?.contains(words)).then_some(())

@@ -145,7 +145,10 @@ fn folders_from_init_serve_wherever_they_are_and_emptied_disks_wait_to_be_added(
     for secret in ["ca", "ca/ca.key", "node-1", "node-1/node-1.key", "client/client-admin.key"] {
         assert_eq!(fs::metadata(place.path("out").join(secret)).unwrap().permissions().mode() & 0o077, 0, "{secret}");
     }
-    assert_eq!(names(&place.path("out/node-2")), ["ca.pem", "data", "node-2.key", "node-2.pem", "node.toml"]);
+    assert_eq!(
+        names(&place.path("out/node-2")),
+        ["ca.pem", "crl.pem", "data", "node-2.key", "node-2.pem", "node.toml"]
+    );
     assert_eq!(names(&place.path("out/node-2/data")), ["NEW_CLUSTER"]);
     for name in ["node-1", "node-2", "node-3", "client"] {
         fs::rename(place.path("out").join(name), place.path(name)).unwrap();
@@ -271,6 +274,51 @@ fn init_refuses_bad_input_and_overwrites_nothing() {
     place.says("dev --dir out", 1, "did not write");
     assert_eq!(fs::read(place.path("out/ca/ca.key")).unwrap(), key);
     assert_eq!(names(&place.path("out")), ["ca", "client", "node-1", "node-2"]);
+}
+
+#[test]
+fn a_further_node_and_client_get_their_folders_and_status_says_who_can_stop() {
+    let (place, ports) = Place::with_nodes(2);
+    let file = place.path("out/node-1/node.toml");
+    fs::write(&file, fs::read_to_string(&file).unwrap() + "[access]\nreaders = ['shop']\n").unwrap();
+    let address = format!("127.0.0.1:{}", free_port());
+    let like = "--like out/node-1/node.toml --out node-3";
+    place.says("cert ca --cluster prod --out other", 0, "");
+    for (flags, why) in [
+        (format!("3={address} --ca other"), "is not the authority"),
+        (format!("2={address} --ca out/ca"), "has a node 2 already"),
+        (format!("3=127.0.0.1:{} --ca out/ca", ports[1]), "already"),
+        (format!("3={address} --ca out/ca --etcd 1"), "--etcd needs"),
+    ] {
+        place.says(&format!("init node {flags} {like}"), 1, why);
+        assert!(!place.path("node-3").exists());
+    }
+    place.says(&format!("init node 3={address} --ca out/ca {like}"), 0, &format!("member add 3 {address}"));
+    place.says(&format!("init node 3={address} --ca out/ca {like}"), 1, "a new folder");
+    assert!(fs::read_to_string(place.path("node-3/node.toml")).unwrap().contains(r#"readers = ["shop"]"#));
+    place.says("init client ops --ca out/ca --like out/client/client.toml --out ops", 0, "ops/client.toml");
+
+    let client = |words: &str| format!("RAFT_CLIENT_CONFIG=ops/client.toml {words}");
+    let [_one, _two, three] =
+        ["out/node-1", "out/node-2", "node-3"].map(|folder| place.serve(&format!("serve --config {folder}/node.toml")));
+    for port in &ports {
+        std::net::TcpStream::connect(("127.0.0.1", port + 2063)).expect("the metrics port");
+    }
+    place.comes_to_say(&client("status --can-stop 1"), "1 of 2 voters would serve");
+    place.says(&client(&format!("member add 3 {address} --timeout 30s")), 0, "is a voter");
+    eventually("1 can stop", || (place.run(&client("status --can-stop 1")).0 == Some(0)).then_some(()));
+    drop(three);
+    place.comes_to_say(&client("status --can-stop 1"), "node 3 does not answer");
+    assert_ne!(place.run(&client("status --can-stop 1 --timeout 1s")).0, Some(0));
+}
+
+#[test]
+fn whoever_is_used_to_etcdctl_is_told_the_command() {
+    let place = Place::new();
+    place.says("snapshot save file", 2, "raft-node backup FILE");
+    place.says("get a --prefix", 2, "raft-node scan --prefix");
+    place.says("get --prefix a", 2, "raft-node scan --prefix");
+    place.says("init", 2, "--cluster");
 }
 
 #[test]
