@@ -13,8 +13,10 @@ use raft_node::config::flags::visible;
 use super::etcd_flags::{self, CommandLine, Translated, Usage};
 use super::progress::Progress;
 use super::settings::Settings;
-use super::{Done, VERSION, output, report, serve};
+use super::{Done, VERSION, etcd_check, output, report, serve};
 use crate::daemon::bootstrap::{self, ShowProgress};
+
+const REPLACED: &str = "as in etcd, the file replaces all flags and variables";
 
 /// The words that are etcd's flags, if the program is called as etcd.
 pub(super) fn flags(line: &[OsString]) -> Option<&[OsString]> {
@@ -37,10 +39,11 @@ pub(super) fn main(flags: &[OsString]) -> ExitCode {
 
 fn run(flags: &[OsString]) -> Result<Done> {
     let environment: Vec<_> = std::env::vars_os().collect();
-    let mut given = match CommandLine::parse(flags, &environment)? {
+    let (mut given, check) = match CommandLine::parse(flags, &environment)? {
         CommandLine::Help => return output::text(&etcd_flags::help()).map(|()| Done::Ok),
         CommandLine::Version => return output::text(&etcd_flags::version(&VERSION)).map(|()| Done::Ok),
-        CommandLine::Start(given) => given,
+        CommandLine::Start(given) => (given, None),
+        CommandLine::Check(given, snapshot) => (given, Some(snapshot)),
     };
     let file = given.path("config-file")?;
     let settings = Settings::read(file.as_deref())?;
@@ -49,13 +52,19 @@ fn run(flags: &[OsString]) -> Result<Done> {
         replaced = given.origins_but("config-file");
         given = etcd_flags::read_yaml(settings.text()).with_context(|| file.display().to_string())?;
     }
+    if let Some(snapshot) = check {
+        if !replaced.is_empty() {
+            output::hint(&format!("warning: {REPLACED}: {}", replaced.join(", ")));
+        }
+        return etcd_check::run(given, &environment, snapshot.as_deref());
+    }
     let Translated { config, log_outputs, ignored, warnings } = etcd_flags::translate(&given, &environment)?;
     serve::filter(&config.log.level).context("RAFT_NODE_LOG_LEVEL")?;
     let log = Outputs::open(&log_outputs)?;
     serve::launch(config, &settings, false, Some(Box::new(log)), async |config| {
         tracing::info!(version = VERSION.as_str(), "this is raft-node, started in place of etcd");
         if !replaced.is_empty() {
-            tracing::warn!(settings = replaced.join(", "), "as in etcd, the file replaces all flags and variables");
+            tracing::warn!(settings = replaced.join(", "), "{REPLACED}");
         }
         if !ignored.is_empty() {
             tracing::info!(settings = ignored.join(", "), "these settings of etcd do not apply, and are ignored");

@@ -8,6 +8,7 @@ mod bump;
 mod cert;
 mod commands;
 mod dev;
+mod etcd_check;
 mod etcd_flags;
 mod etcd_log;
 mod etcd_snapshot;

@@ -69,8 +69,8 @@ impl<R: Read + Seek> Database<R> {
             }
             Ok(())
         })?;
-        if let Some((key, value)) = unfit.first_key_value() {
-            return Err(too_long(key, *value));
+        if !unfit.is_empty() {
+            return Err(too_long(&unfit));
         }
         let mut revision = index.last_revision().max(1);
         let has_meta = file.walk(META, |key, value| {
@@ -143,12 +143,21 @@ fn decode(name: &[u8], record: Bytes) -> Result<(ChangeId, Option<(bool, KeyValu
     Ok((id, Some((is_delete, KeyValue { key, value, create_revision, mod_revision, version, lease }))))
 }
 
-fn too_long(key: &[u8], value: usize) -> Error {
+/// `unfit` has the length of each key's value.
+fn too_long(unfit: &BTreeMap<Bytes, usize>) -> Error {
+    const MOST_NAMED: usize = 20;
+    let describe = |(key, value): (&Bytes, &usize)| {
+        let start = key[..key.len().min(100)].escape_ascii();
+        format!("the key that begins with `{start}` has {} bytes and a value of {value}", key.len())
+    };
+    let mut named: Vec<_> = unfit.iter().take(MOST_NAMED).map(describe).collect();
+    if unfit.len() > MOST_NAMED {
+        named.push(format!("{} further keys are too long too", unfit.len() - MOST_NAMED));
+    }
+    let them = if unfit.len() == 1 { "it" } else { "them" };
     Error::Unfit(format!(
-        "the key that begins with `{}` has {} bytes and a value of {value}, but at most {MAX_KEY_BYTES} and \
-         {MAX_VALUE_BYTES} can be stored: delete it in etcd",
-        key[..key.len().min(100)].escape_ascii(),
-        key.len()
+        "{}, but at most {MAX_KEY_BYTES} and {MAX_VALUE_BYTES} can be stored: delete {them} in etcd",
+        named.join(",\n")
     ))
 }
 

@@ -46,6 +46,14 @@ pub struct Directory {
     pub is_fresh: bool,
 }
 
+/// What [`Directory::inspect`] finds.
+pub struct Inspection {
+    pub directory: Directory,
+    pub is_running: bool,
+    /// What [`V2Keys::Refuse`] would fail with.
+    pub v2_keys: Option<Error>,
+}
+
 impl Directory {
     /// Whether the folder has a file of etcd's log, or a snapshot of that log.
     pub fn has_log(folder: &Path) -> Result<bool, Error> {
@@ -53,31 +61,36 @@ impl Directory {
     }
 
     pub fn open(folder: &Path, v2_keys: V2Keys) -> Result<Self, Error> {
-        let path = folder.join(DATABASE);
-        if !path.try_exists()? {
-            return Err(damaged("it lacks the file snap/db; to begin empty, move the folder `member` away"));
+        let (lock, is_running) = lock(folder)?;
+        if is_running {
+            return Err(Error::Locked);
         }
-        let lock = File::open(path)?;
-        match lock.try_lock_shared() {
-            Err(TryLockError::WouldBlock) => return Err(Error::Locked),
-            // On a file system without locks, etcd does not run either.
-            Ok(()) | Err(TryLockError::Error(_)) => {}
-        }
-        let mut file = Reader::open(lock.try_clone()?)?;
-        let log = read_log(&folder.join(WAL))?;
-        let metadata = log.metadata.ok_or_else(|| damaged("it lacks its log, in the folder wal"))?;
-        let applied = consistent_index(&mut file)?;
-        if applied < log.last_write {
-            return Err(Error::Unfinished { log: log.last_write, database: applied });
-        }
-        if applied > log.last_index {
-            return Err(damaged(format!("its database has entry {applied}, but its log ends with {}", log.last_index)));
-        }
-        // The database has applied every change of the members that the log has, so all of them are committed.
-        let mut members = members(&folder.join(SNAP), &log, &ids_in_bucket(&mut file)?)?;
+        let log = read_log(&folder.join(WAL), false)?;
+        let directory = Self::with_log(folder, lock, &log, false)?;
         if v2_keys == V2Keys::Refuse {
             refuse_v2_keys(&folder.join(SNAP), &log)?;
         }
+        Ok(directory)
+    }
+
+    /// Like [`open`](Self::open), but etcd may be running, and is not kept from starting. Its log is in the folder `wal`.
+    pub fn inspect(folder: &Path, wal: &Path) -> Result<Inspection, Error> {
+        let (file, is_running) = lock(folder)?;
+        // This fails only on a file system without locks.
+        let _ = file.unlock();
+        let log = read_log(wal, is_running)?;
+        let directory = Self::with_log(folder, file, &log, is_running)?;
+        Ok(Inspection { directory, is_running, v2_keys: refuse_v2_keys(&folder.join(SNAP), &log).err() })
+    }
+
+    fn with_log(folder: &Path, lock: File, log: &Summary, is_running: bool) -> Result<Self, Error> {
+        let mut file = Reader::open(lock.try_clone()?)?;
+        let metadata = log.metadata.as_ref().ok_or_else(|| damaged("it lacks its log, in the folder wal"))?;
+        if !is_running {
+            check_applied(consistent_index(&mut file)?, log)?;
+        }
+        // The database has applied every change of the members that the log has, so all of them are committed.
+        let mut members = members(&folder.join(SNAP), log, &ids_in_bucket(&mut file)?)?;
         let own_urls = members.present.remove(&metadata.member).map(|own| own.urls().to_vec()).unwrap_or_default();
         let other_urls = members.into_first_urls().into_values().collect();
         Ok(Directory { file, lock, cluster_id: metadata.cluster, own_urls, other_urls, is_fresh: log.term <= 1 })
@@ -95,11 +108,39 @@ impl Directory {
     }
 }
 
-/// Reads all files of the log, as etcd does at its start.
-fn read_log(folder: &Path) -> Result<Summary, Error> {
+/// Opens the database, and locks it if that is possible. Also returns whether an etcd has the lock.
+fn lock(folder: &Path) -> Result<(File, bool), Error> {
+    let path = folder.join(DATABASE);
+    if !path.try_exists()? {
+        return Err(damaged("it lacks the file snap/db; to begin empty, move the folder `member` away"));
+    }
+    let file = File::open(path)?;
+    // On a file system without locks, etcd does not run either.
+    let is_running = matches!(file.try_lock_shared(), Err(TryLockError::WouldBlock));
+    Ok((file, is_running))
+}
+
+/// Fails unless a database that has `applied` this entry has all writes of the log.
+fn check_applied(applied: u64, log: &Summary) -> Result<(), Error> {
+    if applied < log.last_write {
+        return Err(Error::Unfinished { log: log.last_write, database: applied });
+    }
+    if applied > log.last_index {
+        return Err(damaged(format!("its database has entry {applied}, but its log ends with {}", log.last_index)));
+    }
+    Ok(())
+}
+
+/// Reads all files of the log, as etcd does at its start. While etcd `is_running`, the last file grows as it is read.
+fn read_log(folder: &Path, is_running: bool) -> Result<Summary, Error> {
     let mut summary = Summary::default();
-    for path in files(folder, ".wal")? {
-        summary.read(BufReader::with_capacity(256 << 10, File::open(path)?))?;
+    let paths = files(folder, ".wal")?;
+    for path in &paths {
+        let read = summary.read(BufReader::with_capacity(256 << 10, File::open(path)?));
+        let is_growing = is_running && paths.last() == Some(path);
+        if !(is_growing && matches!(read, Err(Error::Damaged(_) | Error::Cut))) {
+            read?;
+        }
     }
     Ok(summary)
 }

@@ -35,7 +35,7 @@ pub mod fuzzing;
 mod tests;
 
 pub use database::Database;
-pub use directory::{DATABASE, Directory, FOLDER, SNAP, V2Keys, WAL};
+pub use directory::{DATABASE, Directory, FOLDER, Inspection, SNAP, V2Keys, WAL};
 pub use error::Error;
 pub use export::export;
 pub use hash::Hashed;

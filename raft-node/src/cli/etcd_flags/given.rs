@@ -25,6 +25,14 @@ const PROXIES: [(&str, &str); 2] = [
 #[error("{0}")]
 pub(crate) struct Usage(String);
 
+/// One setting is refused, or has a value that cannot work.
+#[derive(Debug, thiserror::Error)]
+#[error("{message}")]
+pub(crate) struct WrongSetting {
+    name: String,
+    message: String,
+}
+
 #[derive(Debug, PartialEq, Eq)]
 struct Value {
     text: String,
@@ -45,6 +53,8 @@ pub(crate) enum CommandLine {
     Help,
     Version,
     Start(Given),
+    /// `--check`, perhaps with a snapshot of etcd.
+    Check(Given, Option<PathBuf>),
 }
 
 impl CommandLine {
@@ -54,7 +64,9 @@ impl CommandLine {
             return Err(Usage(format!("`etcd {command}` is not supported: {instead}")));
         }
         let mut given = Given::of_environment(environment)?;
-        let mut words = words.iter().map(|word| word.to_str().ok_or_else(|| Usage("a flag is not in UTF-8".into())));
+        let mut words =
+            words.iter().map(|word| word.to_str().ok_or_else(|| Usage("a flag is not in UTF-8".into()))).peekable();
+        let mut check = None;
         while let Some(word) = words.next().transpose()? {
             if word == "--" && words.len() == 0 {
                 break;
@@ -68,6 +80,12 @@ impl CommandLine {
             let flag = match (name, table::find(name)) {
                 ("h" | "help", _) => return Ok(CommandLine::Help),
                 ("version", _) => return Ok(CommandLine::Version),
+                ("check", _) => {
+                    let is_file = |word: &Result<&str, _>| word.as_ref().is_ok_and(|word| !word.starts_with('-'));
+                    let file = value.or_else(|| words.next_if(is_file)?.ok());
+                    check = Some(file.map(snapshot_path).transpose()?);
+                    continue;
+                }
                 (_, Some(flag)) => flag,
                 (_, None) => return Err(Usage(format!("flag provided but not defined: -{}", visible(name)))),
             };
@@ -78,8 +96,16 @@ impl CommandLine {
             };
             given.set(flag, value, format!("--{name}"))?;
         }
-        Ok(CommandLine::Start(given))
+        Ok(match check {
+            Some(snapshot) => CommandLine::Check(given, snapshot),
+            None => CommandLine::Start(given),
+        })
     }
+}
+
+fn snapshot_path(text: &str) -> Result<PathBuf, Usage> {
+    let path = PathBuf::from(text);
+    check_path(&path).map(|()| path).map_err(|problem| Usage(format!("--check takes a snapshot, but {problem}")))
 }
 
 fn parse_switch(text: &str) -> Option<bool> {
@@ -132,7 +158,8 @@ impl Given {
         for (flag, value) in table::all().filter_map(|flag| Some((flag, self.values.get(flag.name)?))) {
             match flag.class {
                 Class::Refused(why) if self.list(flag.name).iter().any(|item| *item != flag.default) => {
-                    return Err(anyhow!("{} is not supported: {why}", value.origin));
+                    let message = format!("{} is not supported: {why}", value.origin);
+                    return Err(WrongSetting { name: flag.name.to_owned(), message }.into());
                 }
                 Class::Ignored => ignored.push(&*value.origin),
                 Class::Used(_) | Class::Refused(_) => {}
@@ -160,7 +187,13 @@ impl Given {
         // A URL may have a password.
         let shown =
             self.text(name).rsplit_once('@').map_or(self.text(name).to_owned(), |(_, rest)| format!("...@{rest}"));
-        anyhow!("{} is `{}`, but {problem}", self.origin(name), visible(&shown))
+        let message = format!("{} is `{}`, but {problem}", self.origin(name), visible(&shown));
+        WrongSetting { name: name.to_owned(), message }.into()
+    }
+
+    /// Goes back to the default of a setting. Returns `false` if it has that already.
+    pub(crate) fn remove(&mut self, wrong: &WrongSetting) -> bool {
+        self.values.remove(&*wrong.name).is_some()
     }
 
     /// The value, or else the default.

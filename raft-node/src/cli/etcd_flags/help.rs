@@ -24,7 +24,8 @@ pub(crate) fn help() -> String {
         "This is raft-node, in place of etcd. Peers speak QUIC at the peer port: over UDP, or else over TCP.\n\n\
          Usage: etcd [FLAGS], or raft-node etcd [FLAGS]\n\n\
          --a-b is also the variable ETCD_A_B, and `experimental-` may stand before any name.\n\
-         --help and --version print, and start nothing.\n\n\
+         --help and --version print, and start nothing.\n\
+         --check [SNAPSHOT] names all that a start with these flags would refuse. It changes nothing, and etcd may run.\n\n\
          Used, with their defaults:\n{}\n\
          Refused, unless they are empty or have their defaults:\n{}\n\
          Ignored:\n{}",

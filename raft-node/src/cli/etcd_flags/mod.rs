@@ -15,7 +15,7 @@ mod translate;
 #[cfg(test)]
 mod tests;
 
-pub(super) use given::{CommandLine, Usage};
+pub(super) use given::{CommandLine, Given, Usage, WrongSetting};
 pub(super) use help::{help, version};
 pub(super) use translate::{Translated, translate};
 pub(super) use yaml::read as read_yaml;

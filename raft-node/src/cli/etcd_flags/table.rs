@@ -34,6 +34,8 @@ pub(super) struct Flag {
 }
 
 const DISCOVERY: &str = "there is no discovery: list the members in --initial-cluster";
+const WAL_DIR: &str = "the log is in `member/log` in the data directory. That folder may be a mount point, but then the member \
+    cannot repair itself. To convert etcd's data, first move the files of its log into `member/wal`";
 
 const fn used(name: &'static str, kind: Kind, default: &'static str, help: &'static str) -> Flag {
     Flag { name, kind, default, class: Class::Used(help) }
@@ -89,6 +91,7 @@ const HEEDED: &[Flag] = &[
     used("peer-client-cert-file", Text, "", "Another certificate for client use, shown when this member dials"),
     used("peer-client-key-file", Text, "", "Its key"),
     used("peer-trusted-ca-file", Text, "", "The authority of the peers. Without it they need RAFT_NODE_PEER_SECRET"),
+    used("peer-client-cert-auth", Switch, "true", "Always on: peers must show a certificate or RAFT_NODE_PEER_SECRET"),
     used("peer-crl-file", Text, "", "Revoked certificates of peers"),
     used("peer-cert-allowed-cn", List, "", "A peer's certificate needs one of these common names"),
     used("peer-cert-allowed-hostname", List, "", "It must name one of these hosts"),
@@ -104,7 +107,7 @@ const HEEDED: &[Flag] = &[
     refused("discovery-token", Text, "", DISCOVERY),
     refused("discovery-endpoints", List, "", DISCOVERY),
     refused("proxy", Text, "off", "there is no proxy mode"),
-    refused("wal-dir", Text, "", "the log is in the folder `log` of the data directory, which may be a mount point"),
+    refused("wal-dir", Text, "", WAL_DIR),
     refused("tls-max-version", Text, "TLS1.3", "peers always speak TLS 1.3"),
     refused("cors", List, "*", "requests from web pages are never served"),
     refused("host-whitelist", List, "*", "the header Host is not checked"),
@@ -124,7 +127,6 @@ const IGNORED_SWITCHES: &[&str] = &[
     "memory-mlock",
     "next-cluster-version-compatible",
     "peer-auto-tls",
-    "peer-client-cert-auth",
     "set-member-localaddr",
     "socket-reuse-address",
     "socket-reuse-port",

@@ -166,7 +166,7 @@ fn a_restriction_that_would_not_hold_is_refused() {
         ("--listen-peer-urls unix://etcd.sock:0", "Unix sockets"),
         ("--listen-client-urls https://0.0.0.0:2379 --auto-tls --cert-file c", "--key-file"),
         ("--listen-client-urls https://0.0.0.0:2379 --auto-tls --client-cert-auth", "needs --trusted-ca-file"),
-        ("--wal-dir /wal", "folder `log`"),
+        ("--wal-dir /wal", "`member/log`"),
         ("--proxy on", "no proxy"),
         ("--heartbeat-interval 900", "from 1 to 500"),
     ] {

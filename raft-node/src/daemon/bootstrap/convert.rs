@@ -40,6 +40,11 @@ fn exists(dir: &Path, name: &str) -> bool {
     dir.join(name).symlink_metadata().is_ok()
 }
 
+/// Whether a conversion in this data directory was interrupted.
+pub(super) fn is_interrupted(dir: &Path) -> bool {
+    exists(dir, CONVERTING) || exists(&dir.join(FOLDER), CONVERTING)
+}
+
 /// Finishes or undoes a conversion in the folder `member` that was interrupted.
 pub(super) fn settle(folder: &Path) -> Result<()> {
     if !exists(folder, CONVERTING) {
@@ -152,7 +157,7 @@ pub(super) fn convert(mut config: NodeConfig, drop_in: &DropIn, progress: &impl 
 }
 
 /// Fails if etcd's folders could not be moved into `member.etcd`.
-fn check_renames(folder: &Path) -> Result<()> {
+pub(super) fn check_renames(folder: &Path) -> Result<()> {
     for name in [SNAP, WAL] {
         ensure!(!is_mount_point(&folder.join(name)), "`{name}` is a mount point: copy its files into a plain folder");
         let is_taken = exists(&folder.join(KEPT_FOR_ETCD), name);
@@ -162,7 +167,7 @@ fn check_renames(folder: &Path) -> Result<()> {
 }
 
 /// The members with which the converted data begin.
-struct Founders {
+pub(super) struct Founders {
     /// That of this node.
     address: String,
     others: Vec<String>,
@@ -170,7 +175,7 @@ struct Founders {
 }
 
 /// As in etcd, the directory says who the founders are, and not the flags. Only a lone member can be given another address.
-fn founders(found: &Directory, drop_in: &DropIn) -> Result<Founders> {
+pub(super) fn founders(found: &Directory, drop_in: &DropIn) -> Result<Founders> {
     if found.is_alone() || drop_in.forces_new_cluster {
         let stored = found.own_urls.first().and_then(|url| address_of(url).ok());
         let stays =

@@ -23,9 +23,18 @@ pub(super) enum DataDir {
     Empty,
     /// An earlier start has decided which member this is. `lacks_database`: there are data, but `member/snap/db` is gone,
     /// or in a flat directory `member`. Somebody may have deleted that in order to begin anew, as one does with etcd.
-    OfMember { identity: Identity, lacks_database: bool },
+    OfMember {
+        identity: Identity,
+        lacks_database: bool,
+    },
     /// etcd's data, which are yet to be converted.
     OfEtcd,
+    Unusable(Unusable),
+}
+
+/// What makes a start refuse its data directory.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Unusable {
     /// etcd's data or a folder for them, and this file or folder of a node.
     OfBoth(PathBuf),
     /// `member` is a link whose target is missing.
@@ -83,23 +92,29 @@ pub(super) fn files_in(dir: &Path) -> PathBuf {
 pub(super) fn classify(dir: &Path) -> Result<DataDir> {
     let folder = dir.join(FOLDER);
     if folder.is_symlink() && !folder.exists() {
-        return Ok(DataDir::BrokenLink);
+        return Ok(DataDir::Unusable(Unusable::BrokenLink));
     }
     if !folder.is_dir() && dir.join(DATABASE).exists() {
-        return Ok(DataDir::EtcdsFolder);
+        return Ok(DataDir::Unusable(Unusable::EtcdsFolder));
     }
     if let Some(name) = name_of_flat_data(dir) {
-        return if folder.is_dir() { Ok(DataDir::OfBoth(dir.join(name))) } else { of_node(dir, dir, folder.exists()) };
+        return if folder.is_dir() {
+            Ok(DataDir::Unusable(Unusable::OfBoth(dir.join(name))))
+        } else {
+            of_node(dir, dir, folder.exists())
+        };
     }
     let has_placeholder = placeholder::is_in(&folder)?;
     let has_database = !has_placeholder && folder.join(DATABASE).symlink_metadata().is_ok();
     let was_of_node = has_placeholder || placeholder::has_note(&folder) && !has_database;
     if was_of_node && !folder.join(layout::IDENTITY).exists() && !has_data(&folder) {
-        return Ok(DataDir::OnlyPlaceholder);
+        return Ok(DataDir::Unusable(Unusable::OnlyPlaceholder));
     }
     if has_database || Directory::has_log(&folder).with_context(|| format!("cannot read {}", folder.display()))? {
         let mut own = made_by_conversion().map(|name| folder.join(name));
-        return Ok(own.find(|path| path.symlink_metadata().is_ok()).map_or(DataDir::OfEtcd, DataDir::OfBoth));
+        return Ok(own
+            .find(|path| path.symlink_metadata().is_ok())
+            .map_or(DataDir::OfEtcd, |own| DataDir::Unusable(Unusable::OfBoth(own))));
     }
     of_node(dir, &folder, has_placeholder)
 }
@@ -124,8 +139,10 @@ fn of_node(dir: &Path, files: &Path, has_database: bool) -> Result<DataDir> {
         Some(identity) if has_data || !new_cluster::is_marked(files) => {
             DataDir::OfMember { identity, lacks_database: has_data && !has_database }
         }
-        None if has_data => DataDir::WithoutIdentity,
-        _ => kept.find(|kept| kept.exists()).map_or(DataDir::Empty, DataDir::OnlyFormerFiles),
+        None if has_data => DataDir::Unusable(Unusable::WithoutIdentity),
+        _ => kept
+            .find(|kept| kept.exists())
+            .map_or(DataDir::Empty, |kept| DataDir::Unusable(Unusable::OnlyFormerFiles(kept))),
     })
 }
 
@@ -158,8 +175,8 @@ mod tests {
         let member = |lacks_database| DataDir::OfMember { identity: identity.clone(), lacks_database };
         let root = tempfile::tempdir().unwrap();
         let dir = root.path().join("data");
-        let both = |name| DataDir::OfBoth(dir.join(name));
-        let former = |name| DataDir::OnlyFormerFiles(dir.join(name));
+        let both = |name| DataDir::Unusable(Unusable::OfBoth(dir.join(name)));
+        let former = |name| DataDir::Unusable(Unusable::OnlyFormerFiles(dir.join(name)));
         let with_wal = format!("member/identity member/placeholder {WAL_FILE}");
         let in_folder = [
             ("", DataDir::Empty),
@@ -175,10 +192,10 @@ mod tests {
             ("member/snap/0000000000000001-0000000000000002.snap", DataDir::OfEtcd),
             ("member/snap/db member/identity member/log/", both("member/log")),
             (with_wal.as_str(), both("member/identity")),
-            ("snap/db", DataDir::EtcdsFolder),
-            ("member/log/ member/placeholder", DataDir::WithoutIdentity),
-            ("member/placeholder", DataDir::OnlyPlaceholder),
-            ("member/snap/README member/wal/", DataDir::OnlyPlaceholder),
+            ("snap/db", DataDir::Unusable(Unusable::EtcdsFolder)),
+            ("member/log/ member/placeholder", DataDir::Unusable(Unusable::WithoutIdentity)),
+            ("member/placeholder", DataDir::Unusable(Unusable::OnlyPlaceholder)),
+            ("member/snap/README member/wal/", DataDir::Unusable(Unusable::OnlyPlaceholder)),
             ("member/snap/README member/snap/db", DataDir::OfEtcd),
             ("member/member.etcd/", former("member/member.etcd")),
             ("member.etcd/", former("member.etcd")),
@@ -190,7 +207,7 @@ mod tests {
             ("kv/ member.etcd/ identity", member(true)),
             ("member/snap/db log/CURRENT identity", both("log")),
             ("member/identity member/placeholder kv/CURRENT", both("kv")),
-            ("log/meta/", DataDir::WithoutIdentity),
+            ("log/meta/", DataDir::Unusable(Unusable::WithoutIdentity)),
             ("member.etcd/ member", former("member.etcd")),
         ];
         let in_folder = in_folder.map(|(names, expected)| (names, expected, dir.join(FOLDER)));
@@ -203,6 +220,6 @@ mod tests {
         }
 
         std::os::unix::fs::symlink("unmounted", root.path().join(FOLDER)).unwrap();
-        assert_eq!(classify(root.path()).unwrap(), DataDir::BrokenLink);
+        assert_eq!(classify(root.path()).unwrap(), DataDir::Unusable(Unusable::BrokenLink));
     }
 }

@@ -10,20 +10,24 @@ mod data_dir;
 mod convert;
 mod force;
 mod join;
+mod refusal;
 mod relocate;
 mod source;
+
+mod check;
 
 use std::fs::{self, File};
 use std::path::Path;
 use std::thread;
 
-use anyhow::{Context as _, Result, anyhow, bail, ensure};
+use anyhow::{Context as _, Result, anyhow, ensure};
 use raft_node::config::NodeConfig;
 use raft_node::config::drop_in::DropIn;
-use raft_node_etcd::files::{DATABASE, FOLDER, SNAP};
+use raft_node_etcd::files::{DATABASE, FOLDER};
 use raft_node_etcd::url::address_of;
 use tokio::sync::oneshot;
 
+pub(crate) use self::check::Report;
 pub(crate) use self::convert::ShowProgress;
 use self::data_dir::DataDir;
 pub(crate) use self::identity::{DEFAULT_ADDRESS, Identity};
@@ -74,24 +78,7 @@ pub(crate) async fn prepare(
             let drop_in = drop_in.clone();
             in_thread(move || convert::convert(config, &drop_in, &progress)).await?
         }
-        DataDir::OfBoth(own) => return Err(convert::both(&folder, &own)),
-        DataDir::BrokenLink => bail!("{} is a link to nothing: is its disk mounted?", folder.display()),
-        DataDir::EtcdsFolder => bail!("{} is etcd's folder `{FOLDER}`: --data-dir is the one above it", dir.display()),
-        DataDir::WithoutIdentity => bail!(
-            "{} has data, but lacks the file `identity`: is it a directory of `raft-node serve`?",
-            config.data_dir.display()
-        ),
-        DataDir::OnlyFormerFiles(kept) => bail!(
-            "{} has etcd's former files, and there are no other data. To begin with those, put that folder in place of {}. \
-             To begin empty, move it out of the data directory",
-            kept.display(),
-            folder.display()
-        ),
-        DataDir::OnlyPlaceholder => bail!(
-            "{} is a placeholder without data, and the member's other files are missing. Restore a snapshot from `etcdctl \
-             snapshot save`, or delete that folder to begin empty",
-            folder.join(SNAP).display()
-        ),
+        DataDir::Unusable(why) => return Err(refusal::of(&why, &dir)),
     };
     if config.data_dir == folder {
         placeholder::write(&folder)?;

@@ -3,6 +3,7 @@
 mod addresses;
 mod authority;
 mod backups;
+mod check;
 mod clients;
 mod files;
 mod folder;

@@ -1,0 +1,145 @@
+//! A dry run of a start in place of etcd. It changes nothing and holds no lock, so etcd may be running.
+
+use std::path::Path;
+
+use anyhow::{Context as _, Result, anyhow, ensure};
+use raft_node::config::NodeConfig;
+use raft_node::config::drop_in::DropIn;
+use raft_node_etcd::files::{Database, Directory, Error, FOLDER, Inspection, WAL};
+
+use super::data_dir::{self, DataDir};
+use super::{convert, refusal};
+use crate::daemon::certificates::Certificates;
+use crate::daemon::services;
+
+/// What a dry run has found.
+#[derive(Debug, Default)]
+pub(crate) struct Report {
+    /// Each of these would end the start.
+    pub(crate) refusals: Vec<anyhow::Error>,
+    pub(crate) warnings: Vec<String>,
+    /// What the start would do, and with which data.
+    pub(crate) notes: Vec<String>,
+}
+
+impl Report {
+    pub(crate) fn take<T>(&mut self, outcome: Result<T>) -> Option<T> {
+        outcome.map_err(|error| self.refusals.push(error)).ok()
+    }
+
+    /// Reads a whole snapshot of etcd.
+    pub(crate) fn check_snapshot(&mut self, file: &Path) {
+        let unusable = || format!("the snapshot {} cannot be converted", file.display());
+        if let Some(database) = self.take(Database::of_snapshot(file).with_context(unusable)) {
+            self.notes.push(format!("The snapshot has {}.", contents(&database)));
+        }
+    }
+
+    /// Checks the certificates and the data directory. `wal_dir` is where etcd has its log, if that is elsewhere.
+    /// `has_snapshot`: a snapshot is checked too, and may take the place of the directory.
+    pub(crate) fn check_start(&mut self, config: &NodeConfig, wal_dir: Option<&Path>, has_snapshot: bool) {
+        let Some(drop_in) = &config.drop_in else { return };
+        if let Some(for_peers) = self.take(Certificates::load(config, None))
+            && !for_peers.current().borrow().names_own_host()
+        {
+            let address = &drop_in.address;
+            self.warnings.push(format!("peers will refuse this member: its certificate lacks the host of {address}"));
+        }
+        let warnings = self.take(services::check(config));
+        self.warnings.extend(warnings.unwrap_or_default());
+
+        let dir = &config.data_dir;
+        let has_peers = if convert::is_interrupted(dir) {
+            self.notes.push(format!("A start would first finish or undo the conversion in {}.", dir.display()));
+            false
+        } else {
+            match self.take(data_dir::classify(dir)) {
+                Some(DataDir::Empty) => self.check_first_start(dir, drop_in, has_snapshot),
+                Some(DataDir::OfEtcd) => self.check_conversion(&dir.join(FOLDER), drop_in, wal_dir, has_snapshot),
+                Some(DataDir::OfMember { identity, .. }) => {
+                    self.notes.push(format!("{} has data of raft-node, which were not read.", dir.display()));
+                    identity.peers.len() > 1 && !drop_in.forces_new_cluster
+                }
+                Some(DataDir::Unusable(why)) => {
+                    self.refusals.push(refusal::of(&why, dir));
+                    false
+                }
+                None => false,
+            }
+        };
+        if has_peers {
+            self.take(drop_in.peer_trust.check().map_err(anyhow::Error::msg));
+        }
+    }
+
+    /// Returns whether the member would have peers.
+    fn check_first_start(&mut self, dir: &Path, drop_in: &DropIn, has_snapshot: bool) -> bool {
+        let is_file = dir.ancestors().find(|path| path.exists()).is_some_and(|path| !path.is_dir());
+        if is_file {
+            self.refusals.push(anyhow!("the data directory cannot be {}: a file is in the way", dir.display()));
+        }
+        let Some(others) = self.take(drop_in.initial_peers.as_ref().map_err(|why| anyhow!("{why}"))) else {
+            return false;
+        };
+        if drop_in.joins && !drop_in.forces_new_cluster && !has_snapshot {
+            if others.is_empty() {
+                self.refusals.push(anyhow!("--initial-cluster names no other member to join"));
+            }
+            self.notes.push(format!("{} has no data, so a start would join a running cluster.", dir.display()));
+        } else {
+            self.warnings.push(format!("{} has no data, so a start there would begin an empty cluster", dir.display()));
+        }
+        !others.is_empty()
+    }
+
+    /// Returns whether the member would have peers.
+    fn check_conversion(&mut self, folder: &Path, drop_in: &DropIn, wal: Option<&Path>, has_snapshot: bool) -> bool {
+        let unusable = || format!("etcd's data in {} cannot be converted", folder.display());
+        let inspected = Directory::inspect(folder, wal.unwrap_or(&folder.join(WAL)));
+        let Some(Inspection { directory, is_running, v2_keys }) = self.take(inspected.with_context(unusable)) else {
+            return drop_in.initial_peers.as_ref().is_ok_and(|others| !others.is_empty());
+        };
+        let has_peers = !directory.is_alone() && !drop_in.forces_new_cluster;
+        if has_snapshot && has_peers && !directory.is_fresh {
+            self.notes.push(format!(
+                "{} belongs to one of several members. Stop them all, and make each a new data directory from a last \
+                 snapshot, with `etcdutl snapshot restore`.",
+                folder.display()
+            ));
+            if v2_keys.is_some() {
+                self.warnings.push("etcd has keys of the API v2, which no snapshot has".to_owned());
+            }
+            return true;
+        }
+        self.take(convert::check_renames(folder).with_context(unusable));
+        self.take(convert::founders(&directory, drop_in).with_context(unusable));
+        if let Some(error) = v2_keys.filter(|_| !drop_in.leaves_out_v2_keys) {
+            self.refusals.push(anyhow::Error::new(error).context(unusable()));
+        }
+        if is_running {
+            self.notes
+                .push("etcd is running. Stop its writers, and then etcd with SIGTERM, before the start.".to_owned());
+        }
+        // The database of an etcd that runs changes while it is read.
+        if !(is_running && has_snapshot) {
+            let database = self.take(read(directory, is_running).with_context(unusable));
+            let found =
+                database.map(|it| format!("A start would convert {}, with {}.", folder.display(), contents(&it)));
+            self.notes.extend(found);
+        }
+        has_peers
+    }
+}
+
+fn read(directory: Directory, is_running: bool) -> Result<Database> {
+    let read = directory.read();
+    ensure!(
+        !(is_running && matches!(read, Err(Error::Damaged(_) | Error::Cut))),
+        "its database has changed while it was read, or is damaged: give --check a file from `etcdctl snapshot save`"
+    );
+    Ok(read?.0)
+}
+
+fn contents(database: &Database) -> String {
+    format!("{} keys at revision {}", database.keys(), database.revision())
+}
