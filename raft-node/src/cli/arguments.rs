@@ -49,6 +49,7 @@ pub(super) fn parse(arguments: &[OsString]) -> Result<Cli, Error> {
             ));
         }
         explain_value(&mut error);
+        suggest_command(command, &mut error);
         error
     })
 }
@@ -126,6 +127,20 @@ fn is_alone(arguments: &[OsString]) -> bool {
         [flag, _, _] | [_, flag, _] if flag == "--config" => true,
         _ => false,
     }
+}
+
+/// Tells whoever is used to `etcdctl` which command does the same here.
+fn suggest_command(command: &str, error: &mut Error) {
+    let Some(ContextValue::String(word)) = error.get(ContextKind::InvalidArg) else { return };
+    let tip = match (command, word.as_str()) {
+        ("snapshot", "save") => "to write the state into a file, use `raft-node backup FILE`",
+        ("snapshot", "status") => "to look into a file, use `raft-node backup --inspect FILE`",
+        ("snapshot", "restore") => "to begin with the state in a file, use `raft-node restore FILE`",
+        ("get", "--prefix") => "to list the keys that begin with a text, use `raft-node scan --prefix TEXT`",
+        ("get", "--from-key") => "to list the keys from one on, use `raft-node scan KEY`",
+        _ => return,
+    };
+    error.insert(ContextKind::Suggested, ContextValue::StyledStrs(vec![tip.into()]));
 }
 
 /// Names the variable from which a refused value comes. Hides the password of a URL, and shows control characters.

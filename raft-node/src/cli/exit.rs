@@ -49,7 +49,7 @@ pub(super) fn report(outcome: Result<Done, anyhow::Error>, json: bool, if_damage
             let line = if json {
                 output::json_line(&serde_json::json!({ "error": message, "exit_code": code }))
             } else {
-                output::labelled("error", &message)
+                output::labelled("error", &with_a_line_for_each_node(&error, &message))
             };
             // The exit code counts even when nobody reads the message.
             let say = move || drop(writeln!(std::io::stderr(), "{line}"));
@@ -58,6 +58,15 @@ pub(super) fn report(outcome: Result<Done, anyhow::Error>, json: bool, if_damage
             ExitCode::from(code)
         }
     }
+}
+
+/// The `message` of a timeout ends with what each node has said, which is too long for one line.
+fn with_a_line_for_each_node(error: &anyhow::Error, message: &str) -> String {
+    let Some(client::Error::Timeout { nodes, .. }) = error.downcast_ref() else { return message.to_owned() };
+    let Some(start) = message.strip_suffix(&format!("; {nodes}")).filter(|_| nodes.0.len() > 1) else {
+        return message.to_owned();
+    };
+    nodes.0.iter().fold(start.to_owned(), |text, (node, said)| format!("{text}\nnode {node}: {said}"))
 }
 
 fn exit_code(error: &anyhow::Error) -> u8 {
@@ -71,6 +80,14 @@ fn exit_code(error: &anyhow::Error) -> u8 {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_timeout_has_a_line_for_each_node() {
+        let nodes = client::Complaints([(1.into(), "is down".into()), (2.into(), "a; b".into())].into());
+        let error = client::Error::Timeout { waited: Duration::ZERO, reason: client::Missing::Leader, nodes }.into();
+        let text = with_a_line_for_each_node(&error, &told(&error));
+        assert!(text.ends_with("nothing was done\nnode 1: is down\nnode 2: a; b"), "{text}");
+    }
 
     #[test]
     fn errors_have_codes_of_their_own() {

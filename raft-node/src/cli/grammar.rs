@@ -92,11 +92,14 @@ pub(super) enum Command {
     Status(StatusArgs),
     /// Compare the stores of all members at one index; fails unless all agree
     ///
-    /// Each node reads its whole store. One whose store differs from those of a majority counts as damaged, and stops.
+    /// Each node reads its whole store. One whose store differs from those of a majority counts as damaged: it stops
+    /// serving, and is rebuilt from the others unless it has `repair = false`.
     Verify(verify::VerifyArgs),
     /// Show or change who belongs to the cluster
     Member(MemberArgs),
     /// Have nodes make a snapshot of their state, and compact their logs
+    ///
+    /// The snapshots stay in the data directories. For a file, use `raft-node backup`.
     Snapshot(SnapshotArgs),
     /// Have the leader hand over to another node, without a failed write
     Transfer(TransferArgs),

@@ -77,6 +77,9 @@ pub(super) fn run(command: &HistoryCommand) -> Result<Done> {
                 let revision =
                     if let Some(revision) = args.revision { revision } else { state(&client).await?.revision };
                 write(&client, request::Compact { revision }).await?;
+                if !args.client.json {
+                    output::hint(&format!("gave up the revisions before {revision}; the nodes free their space now"));
+                }
             }
             HistoryCommand::Bump(args) => write(&client, request::Bump { by: args.by }).await?.1,
         }

@@ -1,6 +1,8 @@
 //! `raft-node snapshot`: has nodes write their state into a file, and compact their logs.
 
 use std::collections::BTreeMap;
+use std::pin::pin;
+use std::time::Duration;
 
 use anyhow::{Result, bail};
 use bytes::Bytes;
@@ -11,6 +13,8 @@ use raft_node::client::{self, Client};
 use serde_json::json;
 
 use super::{Done, SnapshotArgs, commands, output};
+
+const SILENT_FOR: Duration = Duration::from_secs(1);
 
 pub(super) fn run(args: &SnapshotArgs) -> Result<Done> {
     commands::with_client(&args.client, false, async |client| {
@@ -62,7 +66,17 @@ async fn snapshot_at(client: &Client, node: NodeId, args: &SnapshotArgs) -> Resu
             return Err(anyhow::Error::new(error).context(is_old(&why)));
         }
     }
-    client.snapshot(node, args.wait).await.map_err(|error| no_snapshot(node, error))
+    let mut snapshot = pin!(client.snapshot(node, args.wait));
+    let made = match tokio::time::timeout(SILENT_FOR, &mut snapshot).await {
+        Ok(made) => made,
+        Err(_) => {
+            if !args.client.json {
+                output::hint(&format!("waiting for node {node}, which writes its whole state"));
+            }
+            snapshot.await
+        }
+    };
+    made.map_err(|error| no_snapshot(node, error))
 }
 
 fn no_snapshot(node: NodeId, error: client::Error) -> anyhow::Error {

@@ -56,7 +56,11 @@ pub(super) fn run(args: &VerifyArgs) -> Result<Done> {
         let checksums: Checksums = statuses.iter().map(|(node, status)| (*node, of(status))).collect();
         show(&args.client, &checksums)?;
         check_histories(answers.values().flatten().chain(statuses.values().flatten()))?;
-        judge(&checksums).map(|()| Done::Ok)
+        judge(&checksums)?;
+        if !args.client.json {
+            output::hint("the stores of all members agree");
+        }
+        Ok(Done::Ok)
     })
 }
 
