@@ -572,7 +572,9 @@ async fn serve(shared: Arc<Shared>, incoming: Incoming, handshake: Handshake) {
         Ok(Err(ConnectionError::LocallyClosed)) => return,
         Ok(Err(error)) => {
             let reason = handshake_reject(&error);
-            if let Some(untold) = shared.failures.may_be_told() {
+            if has_given_up(&error) {
+                tracing::debug!(%address, "the caller has given up its handshake");
+            } else if let Some(untold) = shared.failures.may_be_told() {
                 tracing::warn!(%address, ?reason, error = explain(&error), untold, "handshake failed");
             }
             return shared.metrics.reject(reason);
@@ -705,6 +707,16 @@ async fn shake_hands(shared: &Shared, incoming: Incoming) -> Result<Connection, 
     let mut config = shared.accepting.lock().clone();
     config.transport_config(Arc::new(shared.limits.transport_to_client(payload, shared.congestion_control)));
     incoming.accept_with(Arc::new(config))?.await
+}
+
+/// Whether the caller has dropped its attempt, as it does when its timeout ends or another attempt has succeeded.
+fn has_given_up(error: &ConnectionError) -> bool {
+    match error {
+        // The form that an application's close has before the handshake is done (RFC 9000, section 10.2.3).
+        ConnectionError::ConnectionClosed(close) => close.error_code == TransportErrorCode::APPLICATION_ERROR,
+        ConnectionError::ApplicationClosed(_) => true,
+        _ => false,
+    }
 }
 
 fn handshake_reject(error: &ConnectionError) -> Reject {
@@ -889,6 +901,19 @@ mod tests {
         let own = TlsIdentity::from_pem(&ca.credentials().cert_pem, &own.cert_pem, &own.key_pem).unwrap();
         let config = NetConfig::new(NodeId(1), "test", SocketAddr::from(([127, 0, 0, 1], 0)), own);
         QuicTransport::bind(config, mpsc::channel(1).0, mpsc::channel(1).0).unwrap()
+    }
+
+    #[test]
+    fn a_caller_that_refuses_our_certificate_has_not_just_given_up() {
+        let closed = |error_code| {
+            ConnectionError::ConnectionClosed(quinn::ConnectionClose {
+                error_code,
+                frame_type: None,
+                reason: Bytes::new(),
+            })
+        };
+        assert!(has_given_up(&closed(TransportErrorCode::APPLICATION_ERROR)));
+        assert!(!has_given_up(&closed(TransportErrorCode::crypto(48))));
     }
 
     #[tokio::test]
