@@ -14,8 +14,8 @@ pub(super) async fn watch(raft: &Raft, store: &KvMonitor, data_dir: &Path) -> an
             return error;
         }
         tokio::select! {
-        () = store.failed() => {}
-        () = raft.metrics().snapshots.damaged() => {}
+            () = store.failed() => {}
+            () = raft.metrics().snapshots.damaged() => {}
         }
     }
 }

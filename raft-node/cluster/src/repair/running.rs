@@ -155,8 +155,8 @@ impl Repair {
                 return self.await_replacement(raft, dialler).await;
             }
             tokio::select! {
-            changed = state.changed() => changed.ok()?,
-            changed = standing.changed() => changed.ok()?,
+                changed = state.changed() => changed.ok()?,
+                changed = standing.changed() => changed.ok()?,
             }
         }
     }
