@@ -100,6 +100,8 @@ impl InPlaceOfEtcd {
         let Some(drop_in) = &self.config.drop_in else { return std::future::pending().await };
         let ready = async {
             while application.lacks().is_some() {
+                // With a leader, the rest takes a moment. An error means that the node is ending.
+                let _ = raft.leader().wait_for(Option::is_some).await;
                 sleep(INTERVAL / 10).await;
             }
             tracing::info!("{READY}");
