@@ -345,7 +345,7 @@ impl Mvcc {
                 self.set_cluster_id(backend, at, cluster_id);
                 reply!(Ok(()));
             }
-            Ok(Command::Member { node, edit }) => reply!(self.edit_member(backend, node, edit)),
+            Ok(Command::Member { node, edit }) => reply!(self.edit_member(backend, at, node, edit)),
             Ok(_) if !self.is_on() => reply!(Err::<(), _>(Failure::Off.into())),
             Ok(Command::Put(put)) => reply!(self.lone_put(backend, put, is_wanted)),
             Ok(Command::Txn(txn)) => reply!(self.txn(backend, &txn, is_wanted, Work::unlimited())),
@@ -478,12 +478,13 @@ impl Mvcc {
         }
     }
 
-    fn edit_member(&mut self, backend: &mut Backend, node: u64, edit: MemberEdit) -> Result<(), Stop> {
+    fn edit_member(&mut self, backend: &mut Backend, at: LogId, node: u64, edit: MemberEdit) -> Result<(), Stop> {
         if !self.is_upgraded() {
             return Err(Failure::Malformed.into());
         }
         edit.apply(node, &mut self.members);
         backend.set_tagged(Tag::Meta, MEMBERS_KEY, Some(commands::encode(&self.members).into()));
+        self.publish_without_history(at);
         Ok(())
     }
 
