@@ -7,7 +7,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
-use raft_core::{ChangeError, GroupId, LogId, LogIndex, MembershipChange, NodeId, Proposed, Status, Term};
+use raft_core::{
+    ChangeError, FollowerStatus, GroupId, LogId, LogIndex, MembershipChange, NodeId, Proposed, Status, Term,
+};
 use raft_net::Reports;
 use raft_net::founding::Foundings;
 use raft_node_api::backoff::Patience;
@@ -233,6 +235,12 @@ impl Raft {
             return Err(RequestError::NotLeader { hint: status.leader });
         }
         let members = Member::all_of(&status.membership);
+        // All initial voters have the identity 0, also one that has lost its disk. The leader does not hear that one.
+        let is_silent = |follower: &FollowerStatus| follower.id == id && follower.silent_for > status.election_timeout;
+        if identity == 0 && status.membership.is_voter(id) && !status.quiesced && status.followers.iter().any(is_silent)
+        {
+            return Err(ChangeError::Silent(id).into());
+        }
         let name = members.get(&id).map(|member| member.name.clone()).unwrap_or_default();
         let info = Some(MemberInfo { address: address.to_owned(), name });
         let goal = Goal { id, identity: Some(identity), info, votes: true, in_place_of: None };

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use raft_core::{Envelope, GroupId, MembershipChange, Message, NodeId, Role};
+use raft_core::{ChangeError, Envelope, GroupId, MembershipChange, Message, NodeId, Role};
 use raft_net::Transport;
 use raft_net::memory::{MemoryNetwork, MemoryTransport};
 use raft_node::Raft;
@@ -182,6 +182,17 @@ async fn founders_that_have_lost_their_disks_and_begin_anew_do_not_overwrite_the
     site.keeps_trying(leader).await;
     let after = site.nodes[&ONE].status().await.expect("it runs");
     assert_eq!((after.leader, after.last_log), (None, before));
+    site.end().await;
+}
+
+#[tokio::test]
+async fn adding_a_founder_that_has_lost_its_disk_is_no_success() {
+    let mut site = Site::found().await;
+    lead(&site.all(), ONE).await;
+    site.lose_disk(THREE).await;
+    site.start(THREE, false).await;
+    let is_refused = async || add_voter(&site.all(), &site.nodes[&THREE]).await == Err(ChangeError::Silent(THREE));
+    eventually("the refusal", async || is_refused().await.then_some(())).await;
     site.end().await;
 }
 
