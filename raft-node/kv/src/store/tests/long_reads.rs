@@ -83,11 +83,11 @@ fn a_read_outlasts_the_removal_of_all_that_it_reads() {
     }
 }
 
-/// The sweep's deletions are in the active buffer, and the database still has the first change.
+/// The sweep's deletions are in the active buffer, and the buffer that is being flushed still has the first change.
 #[test]
 fn an_old_range_takes_no_value_from_a_change_that_was_swept() {
     let mut node = filled();
-    node.store.flush().unwrap();
+    node.store.backend.fake_flush_of_active();
     for value in ["swept", "wanted"] {
         node.write::<TxnReply>(&Command::Put(Put::new(numbered(b'k', 0), value))).unwrap();
     }
@@ -97,8 +97,9 @@ fn an_old_range_takes_no_value_from_a_change_that_was_swept() {
     node.sweep(false);
     node.fill(b'k', 1, b"later");
     let range = Range { revision, ..everything() };
-    assert_eq!(node.read(&range).unwrap().items[0].value, "wanted");
-    assert_eq!(node.long_range(&range, |_| {}).unwrap().items[0].value, "wanted");
+    let replies = [node.read(&range), node.long_range(&range, |_| {})];
+    node.store.backend.abandon_flush();
+    assert_eq!(replies.map(|reply| reply.unwrap().items.remove(0).value), ["wanted"; 2]);
 }
 
 #[test]
