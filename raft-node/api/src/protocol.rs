@@ -567,6 +567,20 @@ impl Frame {
 }
 
 impl Request {
+    /// The name of its variant, for logs.
+    #[doc(hidden)]
+    pub fn kind(&self) -> &'static str {
+        match self {
+            Request::Write { .. } => "Write",
+            Request::Read { .. } => "Read",
+            Request::Status { .. } => "Status",
+            Request::Transfer { .. } => "Transfer",
+            Request::Snapshot { .. } => "Snapshot",
+            Request::Member { .. } => "Member",
+            Request::Backup { .. } => "Backup",
+        }
+    }
+
     /// The group that it is for.
     pub fn group(&self) -> GroupId {
         match self {

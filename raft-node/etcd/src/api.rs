@@ -18,6 +18,8 @@ use raft_node_kv::commands::{AuthFailure, Command, Phase, Progress, Query, Reque
 use raft_node_kv::config::drop_in::PortOptions;
 use raft_node_kv::config::{Access, Right};
 use raft_node_kv::service::{Announcement, Done, Error, KvService};
+use raft_node_runtime::audit;
+use raft_node_runtime::request_log::{Requester, Summary};
 use tokio::sync::{Semaphore, watch};
 
 use super::base::budget::{Budget, Charge};
@@ -134,6 +136,34 @@ impl Client {
 
     pub(super) fn subscription(&self) -> Subscription {
         Subscription::new(self.api.hub.clone(), self.buffered.clone())
+    }
+
+    /// Who this client is, for the logs.
+    pub(super) fn requester(&self) -> Requester<'_> {
+        Requester { user: self.caller.as_ref().and_then(Caller::name), address: Some(self.from) }
+    }
+
+    /// Puts a request on the record if its `status` is a denial.
+    pub(super) fn audit_denial(&self, status: &Status, summary: impl FnOnce() -> Summary) {
+        if status.is_denial() {
+            audit::denied(self.requester(), status.message(), summary);
+        }
+    }
+
+    /// Makes a `change` of users, roles or members, and puts its outcome on the record.
+    pub(super) async fn audited<T>(
+        &self,
+        description: String,
+        change: impl Future<Output = Result<T, Status>>,
+    ) -> Result<T, Status> {
+        let record = audit::Change::begin(self.requester(), description);
+        let outcome = change.await;
+        record.end(match &outcome {
+            Ok(_) => audit::Outcome::Made,
+            Err(status) if status.code() == tonic::Code::Unavailable => audit::Outcome::Unknown,
+            Err(_) => audit::Outcome::Refused,
+        });
+        outcome
     }
 
     pub(super) fn may(&self, needed: Right) -> Result<(), Status> {

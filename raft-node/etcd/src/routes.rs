@@ -16,6 +16,7 @@ use raft_node_cluster::monitoring::{OPEN_METRICS, probes};
 use raft_node_kv::auth::Need;
 use raft_node_kv::config::Right;
 use raft_node_kv::service::Error;
+use raft_node_runtime::request_log::Summary;
 use serde_json::json;
 use tokio::time::timeout;
 use tonic::Code;
@@ -191,7 +192,7 @@ where
     F: Future<Output = Result<R, Status>>,
 {
     let (request, _charge) = call.request(body).await?;
-    let reply = handler(call.client.clone(), request).await?;
+    let reply = call.carry_out(request, handler).await?;
     Ok(call.response(reply).await?)
 }
 
@@ -205,7 +206,7 @@ where
     F: Future<Output = Result<R, Status>>,
 {
     let (request, _charge) = call.request(body).await?;
-    let reply = handler(call.client.clone(), request).await?;
+    let reply = call.carry_out(request, handler).await?;
     let refusal = if reply.is_read_only() { Status::from } else { Unsent::after_write };
     call.response(reply).await.map_err(refusal)
 }
@@ -228,7 +229,7 @@ where
     if charge.is_some() {
         return Err(Status::new(Code::InvalidArgument, MALFORMED));
     }
-    let reply = handler(call.client.clone(), request).await?;
+    let reply = call.carry_out(request, handler).await?;
     call.response(reply).await.map_err(Unsent::after_write)
 }
 
@@ -271,6 +272,7 @@ pub(super) async fn respond(client: Arc<Client>, request: Request<RequestBody>) 
     let started = Arc::new(api.metrics.grpc.start(position));
     let is_stream = route.kind != UNARY;
     api.metrics.grpc.count_client(head.headers.get("client-api-version").map_or(&[], HeaderValue::as_bytes), is_stream);
+    let method = route.method();
     let admit = || {
         if head.method != Method::POST {
             return Err(Status::new(Code::Unimplemented, "Method Not Allowed"));
@@ -279,7 +281,7 @@ pub(super) async fn respond(client: Arc<Client>, request: Request<RequestBody>) 
         if head.headers.contains_key(ORIGIN) {
             return Err(Status::new(Code::PermissionDenied, "requests from web pages are not served"));
         }
-        client.may(route.right)?;
+        client.may(route.right).inspect_err(|denial| client.audit_denial(denial, || Summary::of(method)))?;
         let needs_leader = needs_leader(&head.headers, format);
         if needs_leader && route.grpc == WATCH {
             api.has_leader_watches.store(true, Ordering::Relaxed);
@@ -290,6 +292,7 @@ pub(super) async fn respond(client: Arc<Client>, request: Request<RequestBody>) 
         let compression = Compression::of(&head.headers);
         Ok(Call {
             client,
+            method,
             format,
             compression,
             needs_leader,
@@ -313,7 +316,7 @@ pub(super) async fn respond(client: Arc<Client>, request: Request<RequestBody>) 
         }
     };
     let code = outcome.as_ref().map_or_else(Status::code, |_| Code::Ok);
-    api.metrics.count(route.method(), code, began.elapsed());
+    api.metrics.count(method, code, began.elapsed());
     if !is_stream || outcome.is_err() {
         started.end_with(code);
     }
@@ -343,7 +346,8 @@ async fn authorized(mut call: Call, route: &Route, headers: &HeaderMap) -> Resul
     };
     call.need = Some(need.clone());
     if call.client.kv_service().auth().is_used() {
-        Box::pin(call.client.authorize(need)).await?;
+        let verdict = Box::pin(call.client.authorize(need)).await.map_err(Status::from);
+        verdict.inspect_err(|denial| call.client.audit_denial(denial, || Summary::of(call.method)))?;
     }
     Ok(call)
 }

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use raft_node_api::protocol::{Request, Response};
 use raft_node_runtime::Raft;
+use raft_node_runtime::request_log::Summary;
 use raft_node_runtime::server::{Checker, Service};
 
 use crate::repair::Repair;
@@ -31,6 +32,11 @@ pub trait GroupService: Send + Sync + 'static {
     /// May change a command that the node is about to propose.
     fn rewrite(&self, _command: &mut Bytes) -> Result<(), Response> {
         Ok(())
+    }
+
+    /// The method and the keys of a slow or large request, for the log.
+    fn summarize(_request: &Request) -> Option<Summary> {
+        None
     }
 
     /// Starts the thread that checks each command before the node proposes it, if there is to be one.
@@ -58,6 +64,7 @@ pub(super) fn attach<S: GroupService>(
     let port = port
         .admission(repair.admission(raft, Arc::new(move |caller, request| admitting.admit(caller, request))))
         .handler(move |caller, request| handling.handle(caller, request))
+        .summarize(S::summarize)
         .rewrite(move |command| rewriting.rewrite(command))
         .metrics(Arc::new(move || counting.counters()));
     Ok(match group.checker()? {

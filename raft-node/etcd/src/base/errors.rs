@@ -8,16 +8,24 @@ use tonic::Code;
 
 /// How a call ends. It wraps tonic's type, so that this crate can say how the errors of the store convert to it.
 #[derive(Clone, Debug, thiserror::Error)]
-#[error(transparent)]
-pub(crate) struct Status(tonic::Status);
+#[error("{status}")]
+pub(crate) struct Status {
+    status: tonic::Status,
+    /// Whether the client lacks a right, a user or a valid token.
+    is_denial: bool,
+}
 
 impl Status {
     pub(crate) fn new(code: Code, message: impl Into<String>) -> Self {
-        Status(tonic::Status::new(code, message))
+        Status { status: tonic::Status::new(code, message), is_denial: false }
     }
 
     pub(crate) fn code(&self) -> Code {
-        self.0.code()
+        self.status.code()
+    }
+
+    pub(crate) fn is_denial(&self) -> bool {
+        self.is_denial
     }
 }
 
@@ -25,13 +33,13 @@ impl Deref for Status {
     type Target = tonic::Status;
 
     fn deref(&self) -> &tonic::Status {
-        &self.0
+        &self.status
     }
 }
 
 impl DerefMut for Status {
     fn deref_mut(&mut self) -> &mut tonic::Status {
-        &mut self.0
+        &mut self.status
     }
 }
 
@@ -60,7 +68,8 @@ impl From<AuthFailure> for Status {
             | AuthFailure::RoleNotGranted
             | AuthFailure::PermissionNotGranted => Code::FailedPrecondition,
         };
-        status(code, failure)
+        let is_denial = matches!(failure, AuthFailure::Denied | AuthFailure::EmptyUser | AuthFailure::InvalidToken);
+        Status { is_denial, ..status(code, failure) }
     }
 }
 

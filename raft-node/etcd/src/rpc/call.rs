@@ -1,5 +1,6 @@
 //! One call: how its requests are awaited, and how long its responses go on.
 
+mod record;
 mod stage;
 
 use std::sync::Arc;
@@ -11,10 +12,12 @@ use parking_lot::Mutex;
 use raft_net::ports::CLIENT_TIMEOUT;
 use raft_node_kv::auth::Need;
 use raft_node_kv::service::Error;
+use raft_node_runtime::request_log::Summary;
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::timeout;
 use tonic::Code;
 
+use self::record::Record;
 pub(crate) use self::stage::Stage;
 use super::body::RequestBody;
 use super::format::{Format, Message, Response};
@@ -37,6 +40,7 @@ const MIN_LEADERLESS: Duration = Duration::from_secs(4);
 
 pub(crate) struct Call {
     pub(crate) client: Arc<Client>,
+    pub(crate) method: &'static str,
     pub(crate) format: Format,
     pub(crate) compression: Compression,
     /// The client wants an error, and no wait, at a node without a leader.
@@ -169,6 +173,24 @@ impl Call {
             .boxed()
     }
 
+    /// Has the `handler` carry out the one request of this call.
+    pub(crate) async fn carry_out<Q: Message, R: Reply, F>(
+        &self,
+        request: Q,
+        handler: fn(Arc<Client>, Q) -> F,
+    ) -> Result<R, Status>
+    where
+        F: Future<Output = Result<R, Status>>,
+    {
+        let mut record = Record::new(self.client.clone(), self.method, &request);
+        let outcome = handler(self.client.clone(), request).await;
+        match &outcome {
+            Ok(reply) => record.reply_bytes = reply.length(),
+            Err(status) => record.note_failure(status),
+        }
+        outcome
+    }
+
     /// Fails if the reply is too large, or too much is buffered already.
     pub(crate) async fn response(&self, reply: impl Reply) -> Result<Response, Unsent> {
         reply.into_response(&self.client, self.format).await
@@ -200,6 +222,7 @@ impl Call {
             match encoded {
                 Ok(bytes) => Some((Frame::data(bytes), Some((call, messages, ended)))),
                 Err(status) => {
+                    call.client.audit_denial(&status, || Summary::of(call.method));
                     call.started.as_ref().inspect(|started| started.end_with(status.code()));
                     Some((format.end(&status)?, None))
                 }

@@ -88,6 +88,10 @@ pub(crate) struct List {
 }
 
 impl Reply for List {
+    fn length(&self) -> usize {
+        self.response.encoded_len() + self.encoded.pieces.iter().map(Vec::len).sum::<usize>()
+    }
+
     async fn into_response(self, client: &Client, format: Format) -> Result<Response, Unsent> {
         let List { mut response, encoded: Encoded { pieces, .. }, mut charge } = self;
         let is_short = charge.as_ref().is_none_or(|charge| charge.bytes() <= DOCUMENT_BYTES);

@@ -120,6 +120,9 @@ pub(crate) async fn streamed(client: &Client, format: Format, message: impl Mess
 
 /// What a call with one response returns.
 pub(crate) trait Reply: Send + 'static {
+    /// Its bytes in protobuf.
+    fn length(&self) -> usize;
+
     /// Whether its request has only read, although that kind of request may write.
     fn is_read_only(&self) -> bool {
         false
@@ -129,6 +132,10 @@ pub(crate) trait Reply: Send + 'static {
 }
 
 impl<T: Message> Reply for T {
+    fn length(&self) -> usize {
+        self.encoded_len()
+    }
+
     fn into_response(self, client: &Client, format: Format) -> impl Future<Output = Result<Response, Unsent>> + Send {
         WithKeys { message: self, keys: 0, is_read_only: false }.into_response(client, format)
     }
@@ -142,6 +149,10 @@ pub(crate) struct WithKeys<T> {
 }
 
 impl<T: Message> Reply for WithKeys<T> {
+    fn length(&self) -> usize {
+        self.message.encoded_len()
+    }
+
     fn is_read_only(&self) -> bool {
         self.is_read_only
     }

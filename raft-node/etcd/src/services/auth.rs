@@ -9,6 +9,8 @@ use raft_node_etcd_proto::etcdserverpb::{self as pb, ResponseHeader};
 use raft_node_kv::auth::{Auth, Caller, Change, LogIn, Need, PasswordHash, Permission, ROOT, Tokens};
 use raft_node_kv::commands::{AuthFailure, KeyRange};
 use raft_node_kv::service::Error;
+use raft_node_runtime::audit;
+use raft_node_runtime::request_log::{Requester, shown_key, shown_name};
 use tonic::Code;
 
 use crate::api::{Client, Token};
@@ -63,8 +65,36 @@ async fn recent(client: &Client) -> Result<Arc<Auth>, Error> {
 }
 
 async fn change(client: &Client, change: Change) -> Result<Option<ResponseHeader>, Status> {
-    let done = client.kv_service().write_auth(client.caller.as_ref(), change).await?;
+    let description = describe(&change);
+    let write = async { Ok(client.kv_service().write_auth(client.caller.as_ref(), change).await?) };
+    let done = client.audited(description, write).await?;
     Ok(client.header_of(&done))
+}
+
+/// For the record of security events.
+fn describe(change: &Change) -> String {
+    let name = |name: &str| format!("`{}`", shown_name(name));
+    let range = |keys: &KeyRange| match (shown_key(&keys.start).unwrap_or_default(), shown_key(&keys.end)) {
+        (key, None) => format!("the key `{key}`"),
+        (start, Some(end)) => format!("the keys from `{start}` before `{end}`"),
+    };
+    match change {
+        Change::Enable => "authentication is enabled".to_owned(),
+        Change::Disable => "authentication is disabled".to_owned(),
+        Change::AddUser { user, .. } => format!("user {} is added", name(user)),
+        Change::DeleteUser { user } => format!("user {} is deleted", name(user)),
+        Change::SetPassword { user, .. } => format!("user {} gets a new password", name(user)),
+        Change::GrantRole { user, role } => format!("user {} is granted role {}", name(user), name(role)),
+        Change::RevokeRole { user, role } => format!("user {} loses role {}", name(user), name(role)),
+        Change::AddRole { role } => format!("role {} is added", name(role)),
+        Change::DeleteRole { role } => format!("role {} is deleted", name(role)),
+        Change::GrantPermission { role, keys, permission } => {
+            format!("role {} is granted {permission:?} for {}", name(role), range(keys))
+        }
+        Change::RevokePermission { role, keys } => {
+            format!("role {} loses its permission for {}", name(role), range(keys))
+        }
+    }
 }
 
 pub(crate) async fn status_of(client: Arc<Client>, _: pb::AuthStatusRequest) -> Result<pb::AuthStatusResponse, Status> {
@@ -84,13 +114,17 @@ pub(crate) async fn authenticate(
         // A client that has a password then goes on without a token.
         return Err(AuthFailure::NotEnabled.into());
     }
+    let refuse = || {
+        audit::login_failed(Requester { user: Some(&request.name), ..client.requester() });
+        AuthFailure::WrongPassword
+    };
     if !client.api.options.has_tokens {
-        return Err(AuthFailure::WrongPassword.into());
+        return Err(refuse().into());
     }
     let place = place.map_or_else(|| client.api.passwords.enter(client.from), Ok)?;
     let user = auth.users().get(&request.name);
     let matches = place.matches(request.password, user.and_then(|user| user.hash.clone())).await?;
-    let generation = user.filter(|_| matches).ok_or(AuthFailure::WrongPassword)?.generation;
+    let generation = user.filter(|_| matches).ok_or_else(refuse)?.generation;
     let secret = Secret::random();
     let login = LogIn { digest: secret.digest(), user: request.name, generation, time: Tokens::now() };
     let done = kv_service.write_auth(None, login).await?;

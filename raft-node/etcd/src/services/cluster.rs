@@ -5,14 +5,17 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::TryFutureExt as _;
 use raft_core::{Membership, NodeId};
 use raft_node_api::MemberInfo;
 use raft_node_api::joining;
+use raft_node_api::protocol::MemberChange;
 use raft_node_etcd_proto::etcdserverpb as pb;
 use raft_node_kv::auth::Need;
 use raft_node_kv::commands::{Member, MemberEdit, Members, Phase, State, request};
 use raft_node_kv::config::flags::is_same_address;
 use raft_node_kv::service::Error;
+use raft_node_runtime::request_log::shown_name;
 use tokio::time::{Instant, sleep};
 use tonic::Code;
 
@@ -118,6 +121,11 @@ fn addresses(urls: &[String]) -> Result<Vec<String>, Status> {
     valid.ok_or_else(|| status(Code::InvalidArgument, "given member URLs are invalid"))
 }
 
+/// Changes the members, and puts that on the record of security events.
+async fn change_members(client: &Client, description: String, change: MemberChange) -> Result<(), Status> {
+    client.audited(description, async { Ok(client.kv_service().change_members(change).await.map(drop)?) }).await
+}
+
 /// Writes a member's record.
 async fn edit(client: &Client, node: u64, edit: MemberEdit) -> Result<(), Status> {
     Ok(client.write(request::Member { node, edit }).await.map(drop)?)
@@ -161,7 +169,9 @@ pub(crate) async fn add(client: Arc<Client>, request: pb::MemberAddRequest) -> R
     // The record comes first: without its member it means nothing.
     let present = roll.members.iter().map(|member| member.id).collect();
     edit(&client, id.0, MemberEdit::Add { peer_urls: peer_urls.clone(), wants_vote: !is_learner, present }).await?;
-    client.kv_service().change_members(joining::addition(id, None, MemberInfo::at(&addresses[0]))).await?;
+    let role = if is_learner { "learner" } else { "voter" };
+    let description = format!("member {:x} is added as a {role} at `{}`", id.0, shown_name(&peer_urls.join(",")));
+    change_members(&client, description, joining::addition(id, None, MemberInfo::at(&addresses[0]))).await?;
     let member = pb::Member { id: id.0, peer_ur_ls: peer_urls, is_learner, ..pb::Member::default() };
     roll.members.push(member.clone());
     roll.members.sort_by_key(|member| member.id);
@@ -179,15 +189,19 @@ pub(crate) async fn update(
     let at = roll.position(id)?;
     roll.check_unused(&addresses, Some(id))?;
     let known = MemberInfo::decode(&roll.membership.info(NodeId(id))).unwrap_or_default();
-    edit(&client, id, MemberEdit::Move { peer_urls: peer_urls.clone() }).await?;
-    // This comes last, since this node may be the one that is not heard at its present host afterwards.
-    if known.address != addresses[0] {
-        let info = MemberInfo { address: addresses[0].clone(), ..known };
-        let changed = client.kv_service().change_members(joining::update(NodeId(id), info)).await;
-        if changed.is_err() && !has_moved(&client, NodeId(id), &addresses[0]).await {
-            changed?;
+    let relocate = async {
+        edit(&client, id, MemberEdit::Move { peer_urls: peer_urls.clone() }).await?;
+        // This comes last, since this node may be the one that is not heard at its present host afterwards.
+        if known.address != addresses[0] {
+            let info = MemberInfo { address: addresses[0].clone(), ..known };
+            let changed = client.kv_service().change_members(joining::update(NodeId(id), info)).await;
+            if changed.is_err() && !has_moved(&client, NodeId(id), &addresses[0]).await {
+                changed?;
+            }
         }
-    }
+        Ok(())
+    };
+    client.audited(format!("member {id:x} moves to `{}`", shown_name(&peer_urls.join(","))), relocate).await?;
     roll.members[at].peer_ur_ls = peer_urls;
     Ok(pb::MemberUpdateResponse { header: client.header(), members: roll.members })
 }
@@ -215,7 +229,8 @@ pub(crate) async fn remove(
 ) -> Result<pb::MemberRemoveResponse, Status> {
     let mut roll = Roll::read_as_root(&client).await?;
     roll.members.remove(roll.position(request.id)?);
-    client.kv_service().change_members(joining::removal(NodeId(request.id))).await?;
+    change_members(&client, format!("member {:x} is removed", request.id), joining::removal(NodeId(request.id)))
+        .await?;
     Ok(pb::MemberRemoveResponse { header: client.header(), members: roll.members })
 }
 
@@ -228,12 +243,14 @@ pub(crate) async fn promote(
     if !std::mem::take(&mut roll.members[at].is_learner) {
         return Err(status(Code::FailedPrecondition, "can only promote a learner member"));
     }
-    client.kv_service().change_members(joining::promotion(NodeId(request.id))).await.map_err(|error| match error {
-        Error::NotYet(why) => {
-            tracing::info!(node = request.id, why, "a learner is not promoted yet");
-            status(Code::FailedPrecondition, "can only promote a learner member which is in sync with leader")
-        }
-        error => error.into(),
-    })?;
+    let promotion =
+        client.kv_service().change_members(joining::promotion(NodeId(request.id))).map_err(|error| match error {
+            Error::NotYet(why) => {
+                tracing::info!(node = request.id, why, "a learner is not promoted yet");
+                status(Code::FailedPrecondition, "can only promote a learner member which is in sync with leader")
+            }
+            error => error.into(),
+        });
+    client.audited(format!("member {:x} becomes a voter", request.id), promotion).await?;
     Ok(pb::MemberPromoteResponse { header: client.header(), members: roll.members })
 }

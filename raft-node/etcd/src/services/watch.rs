@@ -16,6 +16,7 @@ use raft_node_kv::MAX_KEY_BYTES;
 use raft_node_kv::auth::{Access, Auth, Need};
 use raft_node_kv::commands::{AuthFailure, Change, Failure, KeyRange};
 use raft_node_kv::service::{Error, until_answered};
+use raft_node_runtime::request_log::Summary;
 use tokio::sync::watch::Receiver;
 use tokio::time::{Instant, Sleep, sleep};
 
@@ -167,7 +168,11 @@ impl Watch {
         let [start, end] = [&keys.start, &keys.end].map(|key| Bytes::copy_from_slice(key));
         let need = Need::Keys(Access::Read, KeyRange { start, end });
         let refusal = match until_answered(|| self.client.authorize(need.clone())).await {
-            Err(Error::Refused(Failure::Auth(failure))) => Some(cancel_reason(failure)),
+            Err(Error::Refused(Failure::Auth(failure))) => {
+                let summary = || Summary { method: "Watch", key: keys.start.clone(), range_end: keys.end.clone() };
+                self.client.audit_denial(&failure.into(), summary);
+                Some(cancel_reason(failure))
+            }
             outcome => outcome.map(|()| None)?,
         };
         let added = match request.watch_id {

@@ -8,9 +8,10 @@ use raft_net::ClientConnection;
 use raft_node_api::kv::Refusal;
 use raft_node_api::protocol::{Request, Response};
 use raft_node_cluster::node::{FutureResponse, GroupService};
+use raft_node_runtime::request_log::Summary;
 
 use super::decoded::Decoded;
-use super::{KvService, users};
+use super::{KvService, summary, users};
 use crate::auth::Caller;
 use crate::commands::{Command, Failure, Phase, Progress, Query};
 use crate::config::{Access, Right};
@@ -47,8 +48,8 @@ impl GroupService for KvService {
         if !is_client(name) {
             return Ok(());
         }
-        self.rules.access.admit(name, request)?;
-        users::admit(self.store(), name, request)?;
+        let verdict = self.rules.access.admit(name, request).and_then(|()| users::admit(self.store(), name, request));
+        verdict.inspect_err(|denial| summary::audit_denial(name, request, denial))?;
         match request {
             // A wrapper could name any user.
             Request::Write { command: message, .. } | Request::Read { query: message, .. }
@@ -63,15 +64,16 @@ impl GroupService for KvService {
     /// Checks the content of a request that was admitted, and carries it out unless the node can do that alone.
     fn handle(self: &Arc<Self>, name: &str, request: &Request) -> Result<Handled, Response> {
         match *request {
-            Request::Write { ref command, .. } => self.handle_write(name, command),
+            Request::Write { ref command, .. } => self.handle_write(name, request, command),
             Request::Read { group, consistency, ref query } => {
                 self.admit_query(auth::unwrap(query).1)?;
                 let Some(caller) = self.caller(name)?.filter(|_| group == GroupId::FIRST) else { return Ok(None) };
                 let (service, query) = (self.clone(), auth::wrap(&caller, query));
+                let request = request.clone();
                 Ok(Some(Box::pin(async move {
                     let answer = service.raft().read(query, consistency).await;
                     let response = answer.map_or_else(|error| service.leader.failed(&error), Response::Done);
-                    users::explained(Some(&caller), response)
+                    users::explained(Some(&caller), &request, response)
                 })))
             }
             _ => {
@@ -85,13 +87,17 @@ impl GroupService for KvService {
         }
     }
 
+    fn summarize(request: &Request) -> Option<Summary> {
+        summary::summarize(request)
+    }
+
     async fn run(self: Arc<Self>) {
         self.duties.run(&self).await;
     }
 }
 
 impl KvService {
-    fn handle_write(self: &Arc<Self>, name: &str, encoded: &Bytes) -> Result<Handled, Response> {
+    fn handle_write(self: &Arc<Self>, name: &str, request: &Request, encoded: &Bytes) -> Result<Handled, Response> {
         let is_client = is_client(name);
         let decoded = match commands::sharing(encoded, || Some(encoded.clone()), || Decoded::of(encoded)) {
             Ok(decoded) => Some(decoded),
@@ -116,9 +122,10 @@ impl KvService {
         }
         let command = decoded.and_then(|decoded| decoded.in_history(encoded));
         let (service, encoded) = (self.clone(), self.wrap(caller.as_ref(), encoded.clone()));
+        let request = request.clone();
         Ok(Some(Box::pin(async move {
             let response = service.carry_out(command.as_ref(), encoded).await;
-            if is_client { users::explained(caller.as_ref(), response) } else { response }
+            if is_client { users::explained(caller.as_ref(), &request, response) } else { response }
         })))
     }
 
@@ -187,7 +194,9 @@ impl Rules {
             | Command::Member { .. }
             | Command::SetClusterId { .. } => Err(Response::BadRequest("only nodes propose this command".to_owned())),
             Command::Prepare | Command::PrepareUpgrade | Command::Bump { .. } => {
-                self.access.require(name, Right::Administer)
+                let request = Request::Write { group: GroupId::FIRST, command: commands::encode(command) };
+                let verdict = self.access.require(name, Right::Administer);
+                verdict.inspect_err(|denial| summary::audit_denial(name, &request, denial))
             }
             Command::Put(_) | Command::Txn(_) => match command.longest_value() {
                 Some(size) if size > self.max_value_bytes => {

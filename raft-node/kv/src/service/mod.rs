@@ -18,6 +18,7 @@ mod members;
 pub mod queue;
 mod reads;
 mod space;
+mod summary;
 mod switch;
 mod users;
 

@@ -4,6 +4,7 @@ use raft_net::harmless;
 use raft_node_api::protocol::{Request, Response};
 
 use super::leader::{BUSY, FutureResponse};
+use super::summary::audit_denial;
 use crate::auth::{Caller, Need};
 use crate::commands::{AuthFailure, Failure};
 use crate::{KvMonitor, commands};
@@ -34,7 +35,10 @@ pub(super) fn if_still_admitted(
     let (name, request) = (name.to_owned(), request.clone());
     Box::pin(async move {
         let response = response.await;
-        admit(&store, &name, &request).err().unwrap_or(response)
+        admit(&store, &name, &request)
+            .inspect_err(|denial| audit_denial(&name, &request, denial))
+            .err()
+            .unwrap_or(response)
     })
 }
 
@@ -46,11 +50,14 @@ fn refusal(name: &str, failure: AuthFailure) -> Response {
 }
 
 /// The native protocol has no reply for the store's refusal.
-pub(super) fn explained(caller: Option<&Caller>, response: Response) -> Response {
+pub(super) fn explained(caller: Option<&Caller>, request: &Request, response: Response) -> Response {
     if let Response::Done(reply) = &response
         && let Ok(commands::Response::<()> { result: Err(Failure::Auth(failure)), .. }) = commands::decode(reply)
     {
-        return caller.and_then(Caller::name).map_or(STARTING, |name| refusal(name, failure));
+        let Some(name) = caller.and_then(Caller::name) else { return STARTING };
+        let denial = refusal(name, failure);
+        audit_denial(name, request, &denial);
+        return denial;
     }
     response
 }

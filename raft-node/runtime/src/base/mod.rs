@@ -1,6 +1,7 @@
 //! What all parts of a node share: errors, metrics, requests and replies, defaults, the clock.
 
 pub(crate) mod advice;
+pub mod audit;
 pub(crate) mod background;
 pub(crate) mod cancel;
 pub(crate) mod checks;
@@ -19,6 +20,7 @@ pub(crate) mod pipe;
 pub(crate) mod raise;
 pub(crate) mod reply;
 pub(crate) mod request;
+pub mod request_log;
 pub(crate) mod reserve;
 pub mod small_file;
 pub(crate) mod state;

@@ -1,8 +1,11 @@
 //! The node's side of the client protocol: reads requests, hands them to the raft handle in batches, writes the
 //! replies that come back.
 
+mod audited;
+
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
+use std::net::SocketAddr;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,14 +20,16 @@ use raft_node_api::protocol::{
 };
 use tokio::sync::{Semaphore, mpsc};
 
+use self::audited::AuditedChange;
 use super::checker::{Checker, Unchecked};
 use super::quota::Clients;
 use super::readiness;
 use super::served::Served;
-use super::sink::{Addresses, Closing, ConnectionSink, SHARE};
+use super::sink::{Addresses, Closing, ConnectionSink, SHARE, Summarize, Tracker};
 use crate::base::error::{SnapshotError, TransferFailure};
 use crate::base::reply::{ReplySink as _, RequestError, Responder};
 use crate::base::request::{Proposal, ReadRequest};
+use crate::base::request_log::{Requester, Summary};
 use crate::handle::Raft;
 use crate::node_handle::Node;
 
@@ -88,6 +93,7 @@ pub struct Service {
     admission: Admission,
     rewrite: Rewrite,
     handler: Handler,
+    summarize: Summarize,
     checker: Option<Checker>,
     metrics: Metrics,
     not_ready: Box<dyn Fn() -> Option<String> + Send + Sync>,
@@ -115,6 +121,7 @@ impl Service {
             admission: Arc::new(|_, _| Ok(())),
             rewrite: Box::new(|_| Ok(())),
             handler: Box::new(|_, _| Ok(None)),
+            summarize: |_| None,
             checker: None,
             metrics: Arc::new(BTreeMap::new),
             not_ready: Box::new(|| None),
@@ -147,6 +154,14 @@ impl Service {
         handler: impl Fn(&str, &Request) -> Result<Option<Handled>, Response> + Send + Sync + 'static,
     ) -> Self {
         self.handler = Box::new(handler);
+        self
+    }
+
+    /// Sets what tells the method and the keys of a slow or large request, for the log.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn summarize(mut self, summarize: fn(&Request) -> Option<Summary>) -> Self {
+        self.summarize = summarize;
         self
     }
 
@@ -206,7 +221,8 @@ impl Service {
         let stream = if is_own_connection { only_stream(&connection).await } else { stream };
         let Some((send, recv)) = stream else { return };
         let allowance = self.clients.allowance(&name, self.limits.in_flight);
-        let sink = Arc::new(ConnectionSink::new(allowance, self.limits.reply_bytes, self.addresses(), activity));
+        let sink = ConnectionSink::new(allowance, self.limits.reply_bytes, self.addresses(), activity);
+        let sink = Arc::new(sink.with_tracker(Tracker::new(&name, connection.remote_address(), self.summarize)));
         let _closing = Closing(sink.clone());
         let mut writer = tokio::spawn(write_replies(sink.clone(), send));
         match self.read_requests(&connection, recv, &name, &sink).await {
@@ -250,6 +266,7 @@ impl Service {
         let mut chunks = [const { Bytes::new() }; 32];
         let mut batch = Batch::default();
         let mut turn = None;
+        let address = connection.remote_address();
         loop {
             let takes_replies = tokio::select! {
                 biased;
@@ -282,16 +299,17 @@ impl Service {
             }
             // The turn ends with the large request: what follows may wait until the client has taken replies.
             turn = turn.filter(|_| reader.part_len() > SHARE);
-            self.submit(&mut batch, client, sink).await;
+            self.submit(&mut batch, client, address, sink).await;
         }
     }
 
     /// Hands everything that was read to the node: one message to its loop for all commands of a group, one for all its queries.
-    async fn submit(&self, batch: &mut Batch, client: &str, sink: &Arc<ConnectionSink>) {
+    async fn submit(&self, batch: &mut Batch, client: &str, address: SocketAddr, sink: &Arc<ConnectionSink>) {
         // A client gets the status even when it has as many requests in progress as it may.
         let is_free = |(_, request): &mut (u64, Request)| matches!(request, Request::Status { .. });
         let asked: Vec<_> = batch.requests.extract_if(.., is_free).map(|(id, request)| (id, request.group())).collect();
         let mut room = sink.expect(batch.requests.len());
+        sink.track(&batch.requests[..room]);
         let (mut orders, mut refused, mut answered) = (BTreeMap::<_, Orders>::new(), Vec::new(), false);
         for (id, size, limit) in batch.too_long.drain(..) {
             let limit = limit.unwrap_or(self.limits.request_bytes);
@@ -344,7 +362,9 @@ impl Service {
                     orders.reads.push(ReadRequest { query, consistency, responder: Responder::new(sink.clone(), id) });
                 }
                 Request::Member { change, .. } => {
-                    orders.raft.change_membership_with((*change).into(), Responder::new(sink.clone(), id));
+                    let requester = Requester { user: Some(client), address: Some(address) };
+                    let audited = AuditedChange::new(requester, &change, sink.clone());
+                    orders.raft.change_membership_with((*change).into(), Responder::new(audited, id));
                 }
                 // These were taken out above, and are answered below.
                 Request::Status { .. } => {}

@@ -1,6 +1,8 @@
 //! Where the replies of one connection are collected: the raft loop and the applier's thread put them in, the
 //! connection's writer takes them out, a batch at a time.
 
+mod tracker;
+
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,9 +11,10 @@ use bytes::{Bytes, BytesMut};
 use parking_lot::{Mutex, MutexGuard};
 use raft_core::NodeId;
 use raft_net::ports::{Activity, Mark};
-use raft_node_api::protocol::{FRAME_HEADER, Response, encode_done};
+use raft_node_api::protocol::{FRAME_HEADER, Request, Response, encode_done};
 use tokio::sync::{Notify, OwnedSemaphorePermit};
 
+pub(super) use self::tracker::{Summarize, Tracker};
 use super::quota::Allowance;
 use crate::base::reply::{Outcome, ReplySink, RequestError};
 
@@ -79,6 +82,7 @@ struct State {
     in_flight: usize,
     /// There while requests are in flight.
     serving: Option<Mark>,
+    tracker: Option<Box<Tracker>>,
     reader_waits: bool,
     /// The client has finished: once all replies are taken, the writer is done.
     finishing: bool,
@@ -95,6 +99,12 @@ impl ConnectionSink {
     ) -> Self {
         let (state, replies, room) = (Mutex::default(), Notify::new(), Notify::new());
         ConnectionSink { state, replies, room, allowance, reply_bytes, addresses, activity }
+    }
+
+    /// Has slow and large requests logged.
+    pub(super) fn with_tracker(self, tracker: Option<Box<Tracker>>) -> Self {
+        self.lock().tracker = tracker;
+        self
     }
 
     pub(super) fn activity(&self) -> &Arc<Activity> {
@@ -152,6 +162,13 @@ impl ConnectionSink {
         taken
     }
 
+    /// Starts the clock for requests that are [expected](Self::expect).
+    pub(super) fn track(&self, requests: &[(u64, Request)]) {
+        if let Some(tracker) = &mut self.lock().tracker {
+            tracker.begin(requests);
+        }
+    }
+
     /// Tells the client that there was no room for these requests, and when to retry.
     pub(super) fn refuse(&self, ids: &[u64]) {
         self.decline(ids, &Response::Busy { retry_after: OVER_QUOTA });
@@ -169,6 +186,9 @@ impl ConnectionSink {
     /// The response to one of the requests announced with [`expect`](Self::expect).
     pub(super) fn respond(&self, id: u64, response: &Response) {
         let mut state = self.lock();
+        if let Some(tracker) = &mut state.tracker {
+            tracker.end(id, if let Response::Done(reply) = response { reply.len() } else { 0 });
+        }
         if !state.closed {
             response.encode_to(id, &mut state.out);
             self.note_growth(&mut state);
@@ -339,6 +359,15 @@ impl ReplySink for ConnectionSink {
 
     fn reply_all(&self, outcomes: &[(u64, Outcome<'_>)]) {
         let mut state = self.lock();
+        if let Some(tracker) = &mut state.tracker {
+            for (token, outcome) in outcomes {
+                let reply_bytes = match outcome {
+                    Outcome::Applied { reply: bytes, .. } | Outcome::Answered { answer: bytes } => bytes.len(),
+                    Outcome::Failed(_) => 0,
+                };
+                tracker.end(*token, reply_bytes);
+            }
+        }
         if !state.closed {
             outcomes.iter().for_each(|(token, outcome)| self.add(&mut state, *token, outcome));
         }

@@ -3,6 +3,7 @@
 mod differential;
 mod faults;
 mod logins;
+mod logs;
 mod routes;
 mod streams;
 

@@ -1,0 +1,94 @@
+//! The record of security events, under the log target `audit`.
+//!
+//! The node that takes a request writes its line. That node knows the client's address, and a replay of the log
+//! repeats nothing.
+
+use raft_net::ports::LogLimit;
+
+use super::request_log::{Requester, Summary, shown_key};
+
+/// Each kind has its own limit, so that one cannot hide the other.
+static FAILED_LOGINS: LogLimit = LogLimit::new(20);
+static DENIALS: LogLimit = LogLimit::new(20);
+
+/// A change of users, roles, authentication or members that is under way.
+///
+/// If this is dropped before its outcome is known, as when the client goes away, the line says that the change may have
+/// been made.
+#[derive(Debug)]
+#[must_use]
+pub struct Change {
+    user: String,
+    address: Option<String>,
+    description: String,
+    outcome: Outcome,
+}
+
+/// What has come of a [`Change`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Outcome {
+    /// It has taken effect.
+    Made,
+    /// Nothing has changed, so there is no line.
+    Refused,
+    /// It may have taken effect, or may yet do so.
+    Unknown,
+}
+
+impl Change {
+    /// The `description` has no password, and names only as [`shown_name`](super::request_log::shown_name) writes them.
+    pub fn begin(requester: Requester<'_>, description: String) -> Self {
+        Change {
+            user: requester.shown_user(),
+            address: requester.shown_address(),
+            description,
+            outcome: Outcome::Unknown,
+        }
+    }
+
+    /// Writes the line for this `outcome`.
+    pub fn end(mut self, outcome: Outcome) {
+        self.outcome = outcome;
+    }
+}
+
+impl Drop for Change {
+    fn drop(&mut self) {
+        let Change { user, address, description: change, outcome } = &*self;
+        match outcome {
+            Outcome::Made => tracing::info!(target: "audit", user, address, change, "change made"),
+            Outcome::Unknown => tracing::warn!(target: "audit", user, address, change, "change with unknown outcome"),
+            Outcome::Refused => {}
+        }
+    }
+}
+
+/// Records a login with a wrong password, or for a user that does not exist.
+pub fn login_failed(requester: Requester<'_>) {
+    let Some(suppressed) = FAILED_LOGINS.admit() else { return };
+    tracing::warn!(
+        target: "audit",
+        user = requester.shown_user(),
+        address = requester.shown_address(),
+        suppressed = (suppressed > 0).then_some(suppressed),
+        "login failed"
+    );
+}
+
+/// Records a request that its client had no right to make.
+#[cold]
+pub fn denied(requester: Requester<'_>, reason: &str, summary: impl FnOnce() -> Summary) {
+    let Some(suppressed) = DENIALS.admit() else { return };
+    let Summary { method, key, range_end } = summary();
+    tracing::warn!(
+        target: "audit",
+        user = requester.shown_user(),
+        address = requester.shown_address(),
+        method,
+        key = shown_key(&key),
+        range_end = shown_key(&range_end),
+        reason,
+        suppressed = (suppressed > 0).then_some(suppressed),
+        "request denied"
+    );
+}

@@ -1,0 +1,61 @@
+//! Puts the changes of members that arrive at the native port on the [record](audit).
+
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+use raft_core::NodeId;
+use raft_node_api::protocol::MemberChange;
+
+use crate::base::audit;
+use crate::base::reply::{Outcome, ReplySink, RequestError};
+use crate::base::request_log::{Requester, shown_name};
+
+/// Most nodes of each kind that a line names.
+const SHOWN: usize = 16;
+
+/// Passes the outcome of one change on to the client's sink.
+pub(super) struct AuditedChange {
+    change: Mutex<Option<audit::Change>>,
+    sink: Arc<dyn ReplySink>,
+}
+
+impl AuditedChange {
+    pub(super) fn new(requester: Requester<'_>, change: &MemberChange, sink: Arc<dyn ReplySink>) -> Arc<Self> {
+        let change = audit::Change::begin(requester, describe(change));
+        Arc::new(AuditedChange { change: Mutex::new(Some(change)), sink })
+    }
+}
+
+impl ReplySink for AuditedChange {
+    fn reply(&self, token: u64, outcome: Outcome<'_>) {
+        if let Some(change) = self.change.lock().take() {
+            change.end(match outcome {
+                Outcome::Failed(RequestError::OutcomeUnknown) => audit::Outcome::Unknown,
+                Outcome::Failed(_) => audit::Outcome::Refused,
+                Outcome::Applied { .. } | Outcome::Answered { .. } => audit::Outcome::Made,
+            });
+        }
+        self.sink.reply(token, outcome);
+    }
+
+    fn flush(&self) {
+        self.sink.flush();
+    }
+}
+
+fn describe(change: &MemberChange) -> String {
+    let each = |ids: &[NodeId], what: &str| -> Vec<String> {
+        ids.iter().take(SHOWN).map(|id| format!("member {id} {what}")).collect()
+    };
+    let mut parts = each(&change.voters, "becomes a voter");
+    parts.extend(each(&change.learners, "becomes a learner"));
+    parts.extend(each(&change.removed, "is removed"));
+    for (id, info) in change.info.iter().take(SHOWN) {
+        parts.push(format!("member {id} has the address `{}`", shown_name(&info.address)));
+    }
+    let mut text = if parts.is_empty() { "the identities of members change".to_owned() } else { parts.join(", ") };
+    if change.forced {
+        text.push_str(" (forced)");
+    }
+    text
+}
