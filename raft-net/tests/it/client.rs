@@ -101,6 +101,7 @@ async fn one_client_too_many_is_turned_away() {
         other => panic!("{other}"),
     }
     assert_eq!(node.stats().rejected(Reject::Busy), 1);
+    assert_eq!(node.transport.metrics().refuses_clients(), Some(1));
 }
 
 #[tokio::test]
@@ -114,6 +115,7 @@ async fn an_idle_client_gives_its_place_to_a_new_one() {
     let first = endpoint.connect(NodeId(1), &address).await.unwrap();
     let mut idle = soon("client", node.clients.recv()).await.unwrap();
     idle.report_activity();
+    assert_eq!(node.transport.metrics().refuses_clients(), None);
     let _second = endpoint.connect(NodeId(1), &address).await.unwrap();
     soon("new client", node.clients.recv()).await.unwrap();
     assert!(soon("closed", first.closed()).await.to_string().contains("the port is full"));

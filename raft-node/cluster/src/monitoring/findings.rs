@@ -20,8 +20,6 @@ pub struct Node {
     pub data_dir: PathBuf,
     /// Its certificate, as that is renewed.
     pub tls: watch::Receiver<TlsIdentity>,
-    /// Most connections of clients at a time.
-    pub max_connections: usize,
     pub repair: Option<Repair>,
     pub application: Arc<dyn Application>,
 }

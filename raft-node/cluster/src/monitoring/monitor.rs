@@ -143,8 +143,8 @@ impl Monitor {
         findings.last.lock().space_left = Some(quota.map_or(room, |quota| quota.left().min(room)));
         let not_committed = self.progress.not_committed(status, now);
         let can_serve = unfit.is_none();
-        let besides_space = unfit.clone().or_else(|| not_committed.clone()).or_else(|| self.connections(raft));
-        let problem = unfit.or(no_room).or(not_committed).or_else(|| self.connections(raft));
+        let besides_space = unfit.clone().or_else(|| not_committed.clone()).or_else(|| Self::connections(raft));
+        let problem = unfit.or(no_room).or(not_committed).or_else(|| Self::connections(raft));
         let faster = self.compare_disks(raft, status, &voters, now);
         let syncs = self.slow_disk.report();
         let report = *self.report.insert(Report { can_serve, room, clock, is_healthy: problem.is_none(), syncs });
@@ -200,10 +200,9 @@ impl Monitor {
         others.of_successors.into_iter().filter(|(time, _)| self.slow_disk.yields_to(*time)).map(|(_, id)| id).collect()
     }
 
-    fn connections(&self, raft: &Raft) -> Option<String> {
-        let (open, limit) =
-            (raft.metrics().net.as_ref()?.snapshot().clients_connected, self.findings.node.max_connections);
-        (open >= limit as u64).then(|| format!("no client can connect: all {limit} connections are in use"))
+    fn connections(raft: &Raft) -> Option<String> {
+        let limit = raft.metrics().net.as_ref()?.refuses_clients()?;
+        Some(format!("no client can connect: all {limit} connections have a request in progress"))
     }
 
     /// Has what is deleted or applied removed from store and log, well before the `room` beyond the `reserve` is used up.

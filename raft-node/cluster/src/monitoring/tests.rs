@@ -68,7 +68,6 @@ async fn any_state_machine_gets_health_the_page_and_the_metrics_of_the_alerts() 
         cluster: "demo".to_owned(),
         data_dir: dir.path().to_owned(),
         tls: watch::channel(tls.clone()).1,
-        max_connections: 8,
         repair: None,
         application: Arc::new(Plain),
     });

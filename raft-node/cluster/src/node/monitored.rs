@@ -25,7 +25,6 @@ impl ClusterNode {
             cluster: self.settings.cluster.clone(),
             data_dir: self.settings.data_dir.clone(),
             tls: self.settings.tls.clone(),
-            max_connections: self.settings.limits.connections,
             repair: Some(self.repair.clone()),
             application,
         };
