@@ -9,10 +9,11 @@ use futures_util::future::BoxFuture;
 use http_body_util::{Either, Empty};
 use hyper::body::Incoming;
 use hyper::header::{CONTENT_LENGTH, CONTENT_TYPE, HeaderValue, ORIGIN};
-use hyper::{HeaderMap, Method, Request, StatusCode, Uri};
+use hyper::http::request::Parts;
+use hyper::{HeaderMap, Method, Request, StatusCode};
 use raft_node_cluster::monitoring;
 use raft_node_cluster::monitoring::probes::Probe;
-use raft_node_cluster::monitoring::{OPEN_METRICS, probes};
+use raft_node_cluster::monitoring::{Exposition, probes};
 use raft_node_kv::auth::Need;
 use raft_node_kv::config::Right;
 use raft_node_kv::service::Error;
@@ -266,7 +267,7 @@ pub(super) async fn respond(client: Arc<Client>, request: Request<RequestBody>) 
     let Some(position) = ROUTES.iter().position(is_meant) else {
         Box::pin(discard(body, format)).await;
         let _serving = client.activity.serving();
-        return Box::pin(respond_otherwise(&client, format, &head.uri, in_gateway)).await;
+        return Box::pin(respond_otherwise(&client, format, &head, in_gateway)).await;
     };
     let (route, api, began) = (&ROUTES[position], client.api.clone(), Instant::now());
     let started = Arc::new(api.metrics.grpc.start(position));
@@ -377,7 +378,8 @@ async fn discard(body: RequestBody, format: Format) {
     }
 }
 
-async fn respond_otherwise(client: &Client, format: Format, uri: &Uri, in_gateway: Option<&str>) -> Response {
+async fn respond_otherwise(client: &Client, format: Format, head: &Parts, in_gateway: Option<&str>) -> Response {
+    let uri = &head.uri;
     let (path, health) = (uri.path(), &client.api.node.health);
     let is_meant = |(grpc, json, _): &&(&str, &str, &str)| {
         in_gateway.map_or(path.starts_with(grpc), |path| path.starts_with(json))
@@ -394,10 +396,13 @@ async fn respond_otherwise(client: &Client, format: Format, uri: &Uri, in_gatewa
             let code = if found.is_ok() { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
             document(code, health_document(&found).into())
         }
-        (_, "/metrics", _) => match monitoring::metrics(&client.api.node.findings).await {
-            Ok(metrics) => page(StatusCode::OK, OPEN_METRICS, metrics),
-            Err(why) => page(StatusCode::SERVICE_UNAVAILABLE, PLAIN, why),
-        },
+        (_, "/metrics", _) => {
+            let exposition = Exposition::accepted(&head.headers);
+            match monitoring::metrics(&client.api.node.findings, exposition).await {
+                Ok(metrics) => page(StatusCode::OK, exposition.content_type(), metrics),
+                Err(why) => page(StatusCode::SERVICE_UNAVAILABLE, PLAIN, why),
+            }
+        }
         _ => {
             let Some(probe) = Probe::of(uri) else { return format.failure(&Status::new(Code::NotFound, "Not Found")) };
             let (code, lines) = probe.answer(health).await;

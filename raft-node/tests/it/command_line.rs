@@ -320,7 +320,8 @@ async fn prometheus_finds_the_figures_of_a_node() {
         std::io::read_to_string(stream).expect("an answer")
     };
     let answer = get("/metrics");
-    assert!(answer.starts_with("HTTP/1.1 200 OK") && answer.contains("application/openmetrics-text"), "{answer}");
+    assert!(answer.starts_with("HTTP/1.1 200 OK") && answer.contains("text/plain; version=0.0.4"), "{answer}");
+    assert!(answer.lines().any(|line| line == "# TYPE raft_log_syncs_total counter"), "{answer}");
     assert!(answer.lines().any(|line| line == "raft_is_leader 1"), "{answer}");
     assert!(answer.lines().any(|line| line.starts_with("raft_applied_index ")), "{answer}");
     assert!(get("/nothing").starts_with("HTTP/1.1 404 "));

@@ -30,6 +30,7 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpListener;
 
 use super::application::Application;
+use super::exposition::Exposition;
 use super::findings::Findings;
 use super::health::{ANSWER_WITHIN, Cause, Health, Unhealthy, in_time};
 use super::page::{self, Page};
@@ -38,7 +39,6 @@ use super::status::{counters, links};
 use super::voters::tolerated_failures;
 use crate::status::{APP_REQUIRED_VERSION, APP_VERSION, DIGEST_INDEX, agreed_time_offset};
 
-pub const OPEN_METRICS: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
 const HTML: &str = "text/html; charset=utf-8";
 const JSON: &str = "application/json";
 const PLAIN: &str = "text/plain; charset=utf-8";
@@ -141,12 +141,12 @@ fn running(findings: &Findings) -> Result<Raft, String> {
 }
 
 /// The text of `/metrics`, or why there is none.
-pub async fn metrics(findings: &Findings) -> Result<String, String> {
+pub async fn metrics(findings: &Findings, format: Exposition) -> Result<String, String> {
     let raft = running(findings)?;
     let status = status_in_time(&raft).await?;
     let NodeStatus { mut metrics, not_ready, .. } = describe(findings, &raft, &status);
     metrics.insert("ready".to_owned(), u64::from(not_ready.is_empty()));
-    Ok(render(status, metrics, waits(&raft), &*findings.node.application))
+    Ok(format.convert(render(status, metrics, waits(&raft), &*findings.node.application)))
 }
 
 /// What `raft-node status` would be told. It takes no connection, so it works with an expired certificate, too.
@@ -282,7 +282,10 @@ async fn respond(request: Request<Incoming>, node: &Node) -> Response<Full<Bytes
             let own = node.status().await.and_then(|status| Ok((node.running()?, status)));
             (StatusCode::OK, HTML, node.page.render(own, request.uri().query()).await)
         }
-        "/metrics" => answer(OPEN_METRICS, metrics(&node.findings).await),
+        "/metrics" => {
+            let format = Exposition::accepted(request.headers());
+            answer(format.content_type(), metrics(&node.findings, format).await)
+        }
         "/health" => match (node.ready(request.uri().query()).await, node.health_document) {
             (found @ Ok(()), Some(document)) => (StatusCode::OK, JSON, document(&found)),
             (found @ Err(_), Some(document)) => (StatusCode::SERVICE_UNAVAILABLE, JSON, document(&found)),

@@ -8,6 +8,7 @@
 
 // Each module imports only those above it.
 mod application;
+mod exposition;
 mod leaders;
 pub mod text;
 
@@ -28,7 +29,8 @@ mod tests;
 
 pub use crate::disk::Disk;
 pub use application::Application;
-pub use exporter::{DurationHistogram, Exporter, HealthDocument, OPEN_METRICS, metrics, serve};
+pub use exporter::{DurationHistogram, Exporter, HealthDocument, metrics, serve};
+pub use exposition::Exposition;
 pub use findings::{Findings, Node};
 pub use health::{Cause, Health, Unhealthy};
 pub use leaders::separate_leaders;
