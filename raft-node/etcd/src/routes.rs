@@ -390,7 +390,9 @@ async fn respond_otherwise(client: &Client, format: Format, head: &Parts, in_gat
             format.failure(&Status::new(Code::Unimplemented, format!("not supported: {instead}")))
         }
         (Format::Grpc, ..) => format.failure(&Status::new(Code::Unimplemented, "unknown service or method")),
-        (_, "/version", _) => document(StatusCode::OK, text(json!({ "etcdserver": VERSION, "etcdcluster": VERSION }))),
+        (_, "/version", _) => {
+            document(StatusCode::OK, text(json!({ "etcdserver": VERSION, "etcdcluster": VERSION, "storage": VERSION })))
+        }
         (_, "/health", _) => {
             let found = probes::health(health, uri.query()).await;
             let code = if found.is_ok() { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };

@@ -92,7 +92,7 @@ async fn bodies_and_codes_are_those_of_etcd() {
     }
     same_json(&mut both(addresses, "GET /health", "").await, "health").await;
     let [mut version, _] = both(addresses, "GET /version", "").await;
-    assert_eq!(version.json().await, json!({ "etcdserver": "3.6.0", "etcdcluster": "3.6.0" }));
+    assert_eq!(version.json().await, json!({ "etcdserver": "3.6.0", "etcdcluster": "3.6.0", "storage": "3.6.0" }));
 }
 
 #[tokio::test]

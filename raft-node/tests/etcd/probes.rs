@@ -2,6 +2,7 @@
 
 use std::net::SocketAddr;
 
+use raft_node_etcd_proto::etcdserverpb::StatusRequest;
 use raft_node_etcd_proto::health::HealthCheckRequest;
 use raft_node_etcd_proto::health::health_client::HealthClient;
 use xtask_cluster::free_tcp_address;
@@ -60,6 +61,19 @@ async fn both_ports_answer_probes_as_etcd_does_with_and_without_an_alarm() {
         }
     }
     assert!(get(metrics, "/health").await.1[0].contains("NOSPACE"));
+}
+
+#[tokio::test]
+async fn tools_of_etcd_3_6_find_the_fields_and_the_check_of_that_version() {
+    let nodes = Nodes::start(1).await;
+    let status = eventually("the disk is measured", async || {
+        let status = nodes.api(1).maintenance().status(StatusRequest {}).await.ok()?.into_inner();
+        (status.db_size_quota > status.db_size).then_some(status)
+    })
+    .await;
+    assert!(status.db_size > 0 && status.storage_version == "3.6.0", "{status:?}");
+    assert!(status.downgrade_info.is_some_and(|info| !info.enabled));
+    assert_eq!(get(nodes.address(1), "/readyz/non_learner").await.0, 200);
 }
 
 #[tokio::test]

@@ -92,6 +92,15 @@ impl Health {
         }
     }
 
+    pub(super) async fn is_no_learner(&self) -> Result<(), Unhealthy> {
+        let unhealthy = |why| Unhealthy { cause: Cause::Other, why };
+        let status = in_time(self.raft.status(), ANSWER_WITHIN, "it does not answer").await.map_err(unhealthy)?;
+        if status.membership.learners().contains(&status.id) {
+            return Err(unhealthy("it is a learner".to_owned()));
+        }
+        Ok(())
+    }
+
     async fn is_up_to_date(&self, problem: Option<String>) -> Result<(), String> {
         if let Some(why) = problem {
             return Err(why);

@@ -26,6 +26,8 @@ enum Check {
     DataCorruption,
     SerializableRead,
     LinearizableRead,
+    /// Runs only when it is asked for by its name, since a learner serves clients as well as a voter does.
+    NonLearner,
 }
 
 impl Check {
@@ -34,6 +36,7 @@ impl Check {
             Check::DataCorruption => "data_corruption",
             Check::SerializableRead => "serializable_read",
             Check::LinearizableRead => "linearizable_read",
+            Check::NonLearner => "non_learner",
         }
     }
 
@@ -41,6 +44,7 @@ impl Check {
         let is_linearizable = match self {
             // A node that finds damage stops.
             Check::DataCorruption => return Ok(()),
+            Check::NonLearner => return health.is_no_learner().await,
             Check::SerializableRead => false,
             Check::LinearizableRead => true,
         };
@@ -66,6 +70,9 @@ impl Probe {
             _ => return None,
         };
         if let Some(name) = only {
+            if root == "readyz" {
+                checks.push(Check::NonLearner);
+            }
             checks = vec![checks.into_iter().find(|check| check.name() == name)?];
         } else {
             let excluded = values(uri.query(), "exclude");

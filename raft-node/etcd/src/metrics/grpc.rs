@@ -89,6 +89,12 @@ impl GrpcMetrics {
         Started { method, began: Instant::now(), code: (Code::Cancelled as u8).into() }
     }
 
+    /// The calls of the method with this name that have begun.
+    pub(crate) fn started(&self, name: &'static str) -> u64 {
+        let named = self.methods.iter().filter(|method| method.labels.contains(&("grpc_method", name)));
+        named.map(|method| method.started.get()).sum()
+    }
+
     /// Counts a call by the version of the API that its client states.
     pub(crate) fn count_client(&self, version: &[u8], is_stream: bool) {
         let position = CLIENT_VERSIONS.iter().position(|known| known.as_bytes() == version).unwrap_or(0);

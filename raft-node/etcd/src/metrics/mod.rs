@@ -6,7 +6,7 @@ mod server;
 use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
 
-use prometheus_client::metrics::counter::Counter;
+use prometheus_client::metrics::counter::{ConstCounter, Counter};
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::{ConstGauge, Gauge};
 use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
@@ -91,6 +91,12 @@ impl Metrics {
     pub fn register_as_etcd(&self, registry: &mut Registry, kv_service: &KvService, status: &Status) {
         self.server.register(registry, kv_service, status);
         self.grpc.register(registry);
+        for (name, help, method) in [
+            ("etcd_mvcc_range", "Range calls at this node", "Range"),
+            ("etcd_mvcc_txn", "Txn calls at this node", "Txn"),
+        ] {
+            registry.register(name, help, ConstCounter::new(self.grpc.started(method)));
+        }
         registry.register("etcd_debugging_mvcc_watcher_total", "Watchers", self.watchers.clone());
     }
 

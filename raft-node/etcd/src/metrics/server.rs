@@ -21,6 +21,9 @@ use crate::base::VERSION;
 /// Time between two samples of the round trips.
 const SAMPLE_EVERY: Duration = Duration::from_secs(1);
 
+/// A batch of entries that takes longer to apply is slow. etcd has the same limit for one entry.
+const SLOW_APPLY: Duration = Duration::from_millis(100);
+
 type Label = [(&'static str, String); 1];
 
 /// etcd writes ids in hexadecimal.
@@ -106,7 +109,9 @@ impl ServerMetrics {
         for (name, help, value) in gauges {
             etcd.register(name, help, gauge(value));
         }
+        let slow_batches = store.batches().buckets().filter(|(end, _)| *end > SLOW_APPLY).map(|(_, count)| count).sum();
         for (name, help, value) in [
+            ("server_slow_apply", "Batches of entries that took over 100 ms to apply", slow_batches),
             ("server_leader_changes_seen", "How often the node has got a leader", self.leader_changes.get()),
             ("server_proposals_committed", "Last entry that is committed", status.commit_index.0),
             ("server_proposals_applied", "Last entry that is applied", status.applied_index.0),
@@ -134,17 +139,22 @@ impl ServerMetrics {
         etcd.register("disk_wal_fsync_duration_seconds", "How long a sync of the log takes", syncs);
         let batches = DurationHistogram(store.batches().clone());
         etcd.register("disk_backend_commit_duration_seconds", "How long it takes to apply a batch of entries", batches);
-        self.register_peers(etcd.sub_registry_with_prefix("network_peer"), kv_service.raft());
+        self.register_peers(etcd.sub_registry_with_prefix("network"), kv_service.raft());
         register_process(registry.sub_registry_with_prefix("process"));
     }
 
     fn register_peers(&self, registry: &mut Registry, raft: &Raft) {
         let [sent, received, dropped] = [(); 3].map(|()| Family::<Label, Counter>::default());
+        let active = Family::<[(&'static str, String); 2], Gauge>::default();
         for (peer, traffic) in traffic(raft) {
+            let ([local], [remote]) = (label("Local", raft.id()), label("Remote", peer));
+            active.get_or_create(&[local, remote]).set(traffic.round_trip.is_some().into());
             sent.get_or_create(&label("To", peer)).inc_by(traffic.sent_bytes);
             received.get_or_create(&label("From", peer)).inc_by(traffic.received_bytes);
             dropped.get_or_create(&label("To", peer)).inc_by(traffic.dropped);
         }
+        registry.register("active_peers", "Whether a peer is connected: 1 or 0", active);
+        let registry = registry.sub_registry_with_prefix("peer");
         registry.register("sent_bytes", "Bytes of messages to a peer", sent);
         registry.register("received_bytes", "Bytes of messages from a peer", received);
         registry.register("sent_failures", "Messages for a peer that were dropped", dropped);

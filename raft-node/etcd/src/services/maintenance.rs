@@ -39,6 +39,8 @@ pub(crate) async fn node_status(client: Arc<Client>, _: pb::StatusRequest) -> Re
         raft_applied_index: node.applied_index.0,
         errors: no_leader.into_iter().chain(alarms).chain(client.api.node.health.problem()).collect(),
         db_size_in_use: kv_service.store().size_in_use().cast_signed().min(size),
+        storage_version: VERSION.to_owned(),
+        downgrade_info: Some(pb::DowngradeInfo::default()),
         db_size_quota: kv_service.largest_size().try_into().unwrap_or(i64::MAX),
         is_learner: node.membership.learners().contains(&node.id),
     })

@@ -1,6 +1,6 @@
 //! The metrics under etcd's names.
 
-use raft_node_etcd_proto::etcdserverpb::{DeleteRangeRequest, LeaseRevokeRequest, PutRequest};
+use raft_node_etcd_proto::etcdserverpb::{DeleteRangeRequest, LeaseRevokeRequest, PutRequest, TxnRequest};
 
 use super::{found, members};
 use crate::client::{Http, framed, put, watch_all};
@@ -14,6 +14,9 @@ async fn calls_and_streams_are_counted_at_the_client_port_of_any_node() {
     let watch = r#"grpc_method="Watch",grpc_service="etcdserverpb.Watch",grpc_type="bidi_stream"}"#;
     api.put("a", vec![0; 100_000]).await.unwrap();
     api.put("", "").await.unwrap_err();
+    api.kv().txn(TxnRequest::default()).await.unwrap();
+    let ranges = metric("etcd_mvcc_range_total").await.unwrap();
+    api.get("a").await.unwrap();
     let watches = api.watch(watch_all(0)).await;
     for (series, expected) in [
         (format!("grpc_server_started_total{{{put}"), 2),
@@ -22,6 +25,8 @@ async fn calls_and_streams_are_counted_at_the_client_port_of_any_node() {
         (format!("grpc_server_handling_seconds_count{{{put}"), 2),
         (format!("grpc_server_started_total{{{watch}"), 1),
         (format!("grpc_server_handling_seconds_count{{{watch}"), 0),
+        ("etcd_mvcc_txn_total".to_owned(), 1),
+        ("etcd_mvcc_range_total".to_owned(), ranges + 1),
         ("etcd_server_has_leader".to_owned(), 1),
         ("etcd_server_proposals_pending".to_owned(), 0),
         ("etcd_debugging_mvcc_current_revision".to_owned(), 2),
@@ -35,6 +40,7 @@ async fn calls_and_streams_are_counted_at_the_client_port_of_any_node() {
     ] {
         assert!(metric(series).await > Some(100_000), "{series}");
     }
+    assert!(metric("etcd_server_slow_apply_total").await.is_some());
     assert!(metric("etcd_disk_backend_commit_duration_seconds_count").await > Some(0));
     drop((watches, api));
     let ended = format!("grpc_server_handling_seconds_count{{{watch}");
@@ -53,7 +59,10 @@ async fn a_peer_that_is_down_shows_in_the_metrics_and_probes() {
             && one.metric("etcd_server_leader_changes_seen_total").await > Some(0)
     );
     let dropped = to_two("sent_failures_total").await;
+    let active = format!("etcd_network_active_peers{{Local=\"{}\",Remote=\"{}\"}}", one.id(), two.id());
+    assert_eq!(one.metric(&active).await, Some(1));
     drop(second);
+    eventually("the peer is inactive", async || (one.metric(&active).await == Some(0)).then_some(())).await;
     eventually("messages are dropped", async || (to_two("sent_failures_total").await > dropped).then_some(())).await;
     eventually("no leader", async || (one.metric("etcd_server_has_leader").await == Some(0)).then_some(())).await;
     assert_eq!(Http::send(one.metrics, "GET /health", "").await.json().await["reason"], "RAFT NO LEADER");
