@@ -11,6 +11,7 @@ use raft_node::client::Error;
 use raft_node::client::protocol::{NodeStatus, SnapshotTransfer};
 use raft_node_cluster::monitoring::separate_leaders;
 use raft_node_cluster::monitoring::text::{lacks, size};
+use raft_node_cluster::status::{STORE_BYTES, STORE_KEYS};
 use serde_json::{Value, json};
 
 use super::commands::reason;
@@ -18,8 +19,8 @@ use super::{ClientArgs, Done, StatusArgs, commands, output, verify};
 
 type Answers = BTreeMap<NodeId, Result<NodeStatus, Error>>;
 
-const HEADERS: [&str; 11] =
-    ["NODE", "ROLE", "TERM", "LEADER", "START", "COMMIT", "APPLIED", "DURABLE", "LAST", "FREE", "NOTE"];
+const HEADERS: [&str; 13] =
+    ["NODE", "ROLE", "TERM", "LEADER", "START", "COMMIT", "APPLIED", "DURABLE", "LAST", "FREE", "KEYS", "SIZE", "NOTE"];
 
 pub(super) fn run(args: &StatusArgs) -> Result<Done> {
     let StatusArgs { client: args, timings, can_stop } = args;
@@ -90,7 +91,9 @@ fn as_table(answers: &Answers) -> String {
                 status.applied_index.to_string(),
                 status.durable_index.to_string(),
                 status.last_index.to_string(),
-                status.metrics.get("disk.free_bytes").map_or("-".into(), |free| size(*free).replace(' ', "")),
+                bytes(status, "disk.free_bytes"),
+                status.metrics.get(STORE_KEYS).map_or("-".into(), u64::to_string),
+                bytes(status, STORE_BYTES),
                 note(status),
             ],
             Err(error) => {
@@ -102,6 +105,11 @@ fn as_table(answers: &Answers) -> String {
         });
     }
     output::aligned(&rows)
+}
+
+/// A counter of bytes, as one word.
+fn bytes(status: &NodeStatus, counter: &str) -> String {
+    status.metrics.get(counter).map_or("-".into(), |bytes| size(*bytes).replace(' ', ""))
 }
 
 /// The id, and the name if there is one.
@@ -214,7 +222,14 @@ mod tests {
             not_ready: "it hands over".into(),
             snapshots: vec![SnapshotTransfer { peer: NodeId(3), outgoing: true, bytes: 5 << 20, total: 20 << 20 }],
             refusals: [(NodeId(3), "who are you".into())].into(),
-            metrics: [("log.syncs".into(), 9), ("log.start".into(), 100), ("disk.free_bytes".into(), 80 << 30)].into(),
+            metrics: [
+                ("log.syncs".into(), 9),
+                ("log.start".into(), 100),
+                ("disk.free_bytes".into(), 80 << 30),
+                (STORE_KEYS.into(), 7),
+                (STORE_BYTES.into(), 64 << 20),
+            ]
+            .into(),
         };
         let nodes = Complaints([(NodeId(2), "no answer".into())].into());
         let lost = Error::Timeout { waited: Duration::from_secs(1), reason: Missing::Answer, nodes };
@@ -224,11 +239,11 @@ mod tests {
     #[test]
     fn the_table_has_a_line_for_each_node() {
         let expected = "\
-NODE  ROLE         TERM  LEADER  START  COMMIT  APPLIED  DURABLE  LAST  FREE   NOTE
-1     leader       3     1       100    120     119      121      121   80GiB  not ready: it hands over, node 2 lacks 4 entries (512 B), \
+NODE  ROLE         TERM  LEADER  START  COMMIT  APPLIED  DURABLE  LAST  FREE   KEYS  SIZE   NOTE
+1     leader       3     1       100    120     119      121      121   80GiB  7     64MiB  not ready: it hands over, node 2 lacks 4 entries (512 B), \
 node 3 not heard for 4.3 s and lacks 9000 entries (about 32 MiB), node 4 lacks 121 entries and did not get a snapshot: 11 MiB are free: too few for 31 MiB, node 5 has everything, \
 snapshot to node 3: 25 % of 20 MiB
-2     unreachable                                                              no answer
+2     unreachable                                                                           no answer
 ";
         assert_eq!(as_table(&answers()), expected);
     }

@@ -14,6 +14,7 @@ use raft_node::{Checks, Raft};
 use raft_node_cluster::disk::{Disk, Quota, UsedUp};
 use raft_node_cluster::monitoring::Application;
 use raft_node_cluster::status::HAS_HISTORY;
+use raft_node_cluster::status::{STORE_BYTES, STORE_KEYS};
 use raft_node_kv::commands::{Phase, Progress};
 use raft_node_kv::service::{ALARM, KvService};
 use tokio::sync::watch;
@@ -87,6 +88,10 @@ impl Application for KvApplication {
 
     fn counters(&self) -> Vec<(&'static str, u64)> {
         let mut counters = self.comparison.counters();
+        if let Some(kv_service) = self.kv_service.get() {
+            counters.push((STORE_BYTES, kv_service.store().size()));
+            counters.extend(kv_service.key_count().map(|keys| (STORE_KEYS, keys)));
+        }
         if let Some(certificate) = &self.port_certificate {
             let expires = certificate.borrow().valid_until().duration_since(SystemTime::UNIX_EPOCH);
             counters.push(("etcd.certificate.expires", expires.unwrap_or_default().as_secs()));

@@ -26,6 +26,31 @@ fn has_tcp_socket(pid: u32) -> bool {
 }
 
 #[tokio::test]
+async fn keys_are_counted_with_and_without_history() {
+    let (mut nodes, metrics) = (Nodes::new(1), free_tcp_address().unwrap());
+    let port = format!("[metrics]\nlisten = \"{metrics}\"\n");
+    nodes.serve_with(1, &port);
+    let reaches = async |series, keys| {
+        eventually(series, async || (Http::metric(metrics, series).await == Some(keys)).then_some(())).await;
+    };
+    // So large that a walk takes several steps.
+    for key in ["a", "b", "c", "d", "e", "a"] {
+        native(&nodes, &format!("put {key} {}", "v".repeat(100_000)));
+    }
+    native(&nodes, "delete b");
+    reaches("raft_store_keys", 4).await;
+    assert!(Http::metric(metrics, "raft_store_size_bytes").await > Some(0));
+    assert!(Http::send(metrics, "GET /", "").await.text().await.contains("4 keys, "));
+    let table = nodes.folder.says("status", 0, "KEYS");
+    assert_eq!(table.lines().nth(1).unwrap().split_whitespace().nth_back(1), Some("4"), "{table}");
+
+    native(&nodes, "history enable");
+    nodes.serve(1, &port);
+    nodes.api(1).ready().await.put("f", "").await.unwrap();
+    reaches("etcd_debugging_mvcc_keys_total", 5).await;
+}
+
+#[tokio::test]
 async fn a_cluster_with_native_keys_gets_the_port_and_history_only_on_request() {
     let mut nodes = Nodes::new(3);
     (1..=3).for_each(|id| nodes.serve_with(id, STEADY));

@@ -37,7 +37,7 @@ use super::page::{self, Page};
 use super::probes::{self, Probe};
 use super::status::{counters, links};
 use super::voters::tolerated_failures;
-use crate::status::{APP_REQUIRED_VERSION, APP_VERSION, DIGEST_INDEX, agreed_time_offset};
+use crate::status::{APP_REQUIRED_VERSION, APP_VERSION, DIGEST_INDEX, STORE_BYTES, STORE_KEYS, agreed_time_offset};
 
 const HTML: &str = "text/html; charset=utf-8";
 const JSON: &str = "application/json";
@@ -78,7 +78,9 @@ const COUNTERS: [(&str, &str, &str); 18] = [
 ];
 
 /// The same for gauges.
-const GAUGES: [(&str, &str, &str); 11] = [
+const GAUGES: [(&str, &str, &str); 13] = [
+    (STORE_KEYS, "store_keys", "Keys in the key-value store at their last count"),
+    (STORE_BYTES, "store_size_bytes", "Size of the files and buffers of that store"),
     ("ready", "ready", "0 while the node knows why it cannot serve clients, otherwise 1"),
     ("disk.size_bytes", "disk_size_bytes", "Size of the file system with the data directory"),
     ("disk.free_bytes", "disk_free_bytes", "Free space of that file system"),

@@ -109,6 +109,9 @@ impl ServerMetrics {
         for (name, help, value) in gauges {
             etcd.register(name, help, gauge(value));
         }
+        if let Some(keys) = kv_service.key_count() {
+            etcd.register("debugging_mvcc_keys_total", "Keys at their last count", gauge(keys));
+        }
         let slow_batches = store.batches().buckets().filter(|(end, _)| *end > SLOW_APPLY).map(|(_, count)| count).sum();
         for (name, help, value) in [
             ("server_slow_apply", "Batches of entries that took over 100 ms to apply", slow_batches),

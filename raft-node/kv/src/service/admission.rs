@@ -11,7 +11,7 @@ use raft_node_cluster::node::{FutureResponse, GroupService};
 use raft_node_runtime::request_log::Summary;
 
 use super::decoded::Decoded;
-use super::{KvService, summary, users};
+use super::{KvService, key_count, summary, users};
 use crate::auth::Caller;
 use crate::commands::{Command, Failure, Phase, Progress, Query};
 use crate::config::{Access, Right};
@@ -92,7 +92,7 @@ impl GroupService for KvService {
     }
 
     async fn run(self: Arc<Self>) {
-        self.duties.run(&self).await;
+        tokio::join!(self.duties.run(&self), key_count::keep_counting(&self));
     }
 }
 

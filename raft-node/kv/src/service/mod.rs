@@ -11,6 +11,7 @@ mod changes;
 mod decoded;
 mod disks;
 mod duties;
+mod key_count;
 mod leader;
 mod leading;
 mod leases;
@@ -160,6 +161,7 @@ pub struct KvService {
     is_switching: watch::Sender<bool>,
     /// Whether the list of members has had this node's [`Announcement`].
     is_announced: AtomicBool,
+    key_count: parking_lot::Mutex<Option<u64>>,
     pub proposals: Proposals,
 }
 
@@ -209,6 +211,7 @@ impl KvService {
             has_caught_up: false.into(),
             is_switching,
             is_announced: false.into(),
+            key_count: None.into(),
             proposals: Proposals::default(),
         })
     }

@@ -1,6 +1,7 @@
 //! The store as a state machine: it decodes commands and queries, keeps the sessions, and passes the rest on to the
 //! [`Backend`], or with history to [`Mvcc`].
 
+mod census;
 mod checksum;
 pub(super) mod convert;
 #[doc(hidden)]

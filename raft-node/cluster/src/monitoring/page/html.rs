@@ -11,7 +11,7 @@ use super::recent::{Chart, WINDOW};
 use super::survey::Survey;
 use super::words::{self, counter};
 use crate::monitoring::text::{lacks, one_line as plain, size};
-use crate::status::{app_version, required_version};
+use crate::status::{STORE_BYTES, STORE_KEYS, app_version, required_version};
 
 /// The query of a page that does not refresh itself.
 pub(super) const PAUSED: &str = "paused";
@@ -157,6 +157,7 @@ impl Frame<'_> {
             @for it in status.snapshots.iter().filter(|transfer| !transfer.outgoing) {
                 (row("Snapshot", &format!("{} received from node {}", size(it.bytes), it.peer)))
             }
+            @if let Some(store) = store(status) { (row("Store", &store)) }
             @if let Some(disk) = words::disk(status) {
                 dt { "Disk" }
                 dd { (disk) div .bar { div style=(format!("width: {used:.0}%")) {} } }
@@ -182,6 +183,15 @@ fn summary(survey: &Survey) -> String {
         None if all == 0 => "This node waits to be added.".to_owned(),
         None => format!("The newest term is {term}. {voters}"),
     }
+}
+
+fn store(status: &NodeStatus) -> Option<String> {
+    let size = size(*status.metrics.get(STORE_BYTES)?);
+    Some(match status.metrics.get(STORE_KEYS) {
+        None => format!("{size}; the keys are being counted"),
+        Some(1) => format!("1 key, {size}"),
+        Some(keys) => format!("{keys} keys, {size}"),
+    })
 }
 
 fn class(severity: Option<Severity>) -> &'static str {
