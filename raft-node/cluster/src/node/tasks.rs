@@ -41,7 +41,7 @@ mod tests {
         let (held, released) = oneshot::channel();
         tasks.spawn(async move {
             let _held = held;
-            std::future::pending().await
+            std::future::pending::<()>().await;
         });
         released
     }
