@@ -20,6 +20,7 @@ use x509_parser::prelude::{FromDer, X509Certificate};
 
 use crate::text::harmless;
 use crate::tls::any_name::AnyName;
+use crate::tls::authority;
 use crate::tls::explain::{malformed, out_of_date};
 use crate::tls::hosts::Hosts;
 use crate::tls::mixed::{ByName, SecretPeers};
@@ -173,6 +174,7 @@ pub struct TlsIdentity {
     /// Where the certificate came from.
     origin: String,
     valid_until: SystemTime,
+    authority_valid_until: Option<SystemTime>,
     roots: Arc<RootCertStore>,
     chain: Vec<CertificateDer<'static>>,
     key: Arc<PrivateKeyDer<'static>>,
@@ -241,12 +243,14 @@ impl TlsIdentity {
         // A chain may include the CA's certificate, whose dates do not count.
         let counted = chain[1..].iter().filter(|certificate| !authorities.contains(certificate)).chain(&chain[..1]);
         let valid_until = valid_until(counted.map(|certificate| &**certificate)).map_err(unnamed)?;
+        let authority_valid_until = authority::valid_until(&chain, &authorities);
         let (roots, key) = (Arc::new(roots), Arc::new(private_key));
         let secret_peers = Arc::new(SecretPeers::Any);
         Ok(TlsIdentity {
             name,
             origin,
             valid_until,
+            authority_valid_until,
             roots,
             chain,
             key,
@@ -281,7 +285,8 @@ impl TlsIdentity {
     /// Shows the certificate of `client` when it dials.
     pub(super) fn dialling_as(self, client: TlsIdentity) -> Self {
         let valid_until = self.valid_until.min(client.valid_until);
-        TlsIdentity { valid_until, client: Some(Arc::new(client)), ..self }
+        let authority_valid_until = self.authority_valid_until.into_iter().chain(client.authority_valid_until).min();
+        TlsIdentity { valid_until, authority_valid_until, client: Some(Arc::new(client)), ..self }
     }
 
     /// The identity whose certificate is shown for this use.
@@ -401,6 +406,12 @@ impl TlsIdentity {
     /// fail in both directions; existing ones go on.
     pub fn valid_until(&self) -> SystemTime {
         self.valid_until
+    }
+
+    /// When the authority expires that has signed our certificate. Nodes and our clients go on trusting it afterwards, but
+    /// most other TLS clients do not.
+    pub fn authority_valid_until(&self) -> Option<SystemTime> {
+        self.authority_valid_until
     }
 
     /// The name in our certificate.

@@ -1,6 +1,7 @@
 //! Certificates and keys: the names in them, and how they are made, read and checked.
 
 mod any_name;
+mod authority;
 pub(crate) mod explain;
 mod filter;
 #[doc(hidden)]

@@ -15,6 +15,7 @@ use time::OffsetDateTime;
 use x509_parser::prelude::{FromDer, X509Certificate};
 
 use crate::durable;
+use crate::tls::authority;
 use crate::tls::identity::{TlsError, TlsIdentity, provider};
 use crate::tls::names::{CertifiedName, NameError, PeerIdentity};
 use crate::tls::pem::{self, Source};
@@ -83,6 +84,7 @@ impl Credentials {
 pub struct CertificateAuthority {
     credentials: Credentials,
     pub(super) issuer: Issuer<'static, AuthorityKey>,
+    valid_until: SystemTime,
     pub(super) key_id: rcgen::KeyIdMethod,
 }
 
@@ -170,12 +172,17 @@ impl CertificateAuthority {
         let (_, parsed) = X509Certificate::from_der(&certificates[own]).map_err(|_| NameError::NotACertificate)?;
         let key = AuthorityKey { signer, algorithm, public_key: parsed.public_key().subject_public_key.data.to_vec() };
         let issuer = Issuer::from_ca_cert_der(&certificates[own], key)?;
-        Ok(CertificateAuthority { credentials, issuer, key_id: key_id(&parsed) })
+        Ok(CertificateAuthority { credentials, issuer, key_id: key_id(&parsed), valid_until: authority::end(&parsed) })
     }
 
     /// The authority's own certificate, which every node and client needs, and its key, which must stay secret.
     pub fn credentials(&self) -> &Credentials {
         &self.credentials
+    }
+
+    /// When the authority's own certificate expires.
+    pub fn valid_until(&self) -> SystemTime {
+        self.valid_until
     }
 
     /// A certificate for a node.

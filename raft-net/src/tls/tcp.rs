@@ -11,6 +11,7 @@ use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::{AlertDescription, CertificateError, CipherSuite, Error, InvalidMessage, ServerConfig};
 use x509_parser::prelude::X509Certificate;
 
+use crate::tls::authority;
 use crate::tls::explain::{malformed, out_of_date};
 pub use crate::tls::filter::CommonName;
 use crate::tls::filter::{Excluded, Filter, Restrictions, common_name, has_several_common_names, names, parse};
@@ -80,6 +81,7 @@ pub struct ServerIdentity {
     /// When the certificate and its intermediate ones are all valid, in seconds since 1970.
     not_before: u64,
     not_after: u64,
+    authority_valid_until: Option<SystemTime>,
 }
 
 impl fmt::Debug for ServerIdentity {
@@ -119,7 +121,9 @@ impl ServerIdentity {
             let reason = "its extended key usage lacks serverAuth: issue it with that, as `raft-node cert etcd` does";
             return Err(TlsError::Untrusted { cert: origin, reason: reason.to_owned() });
         }
-        let (not_before, not_after) = validity(&chain, &authorities.unwrap_or_default());
+        let authorities = authorities.unwrap_or_default();
+        let (not_before, not_after) = validity(&chain, &authorities);
+        let authority_valid_until = authority::valid_until(&chain, &authorities);
         let mut provider = provider();
         provider.cipher_suites.retain(|suite| suite.tls13().is_some() || settings.allows_for_tls12(suite.suite()));
         let provider = Arc::new(provider);
@@ -137,7 +141,15 @@ impl ServerIdentity {
             .with_cert_resolver(Arc::new(SingleCertAndKey::from(shown)));
         config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
         let filter = Arc::new(Filter::load(&settings.restrictions)?);
-        let identity = ServerIdentity { config: Arc::new(config), filter, certificate, origin, not_before, not_after };
+        let identity = ServerIdentity {
+            config: Arc::new(config),
+            filter,
+            certificate,
+            origin,
+            not_before,
+            not_after,
+            authority_valid_until,
+        };
         identity.check_at(SystemTime::now())?;
         Ok(identity)
     }
@@ -158,6 +170,12 @@ impl ServerIdentity {
     /// When the certificate expires, or one of the intermediate ones, if that is sooner.
     pub fn valid_until(&self) -> SystemTime {
         UNIX_EPOCH + Duration::from_secs(self.not_after)
+    }
+
+    /// When the authority expires that has signed the certificate, if it is in the port's files. After that, most clients
+    /// refuse the certificate.
+    pub fn authority_valid_until(&self) -> Option<SystemTime> {
+        self.authority_valid_until
     }
 
     /// Checks the dates, as clients do whose clocks say `now`.

@@ -156,7 +156,7 @@ pub(super) struct OutArgs {
     /// Folder for the new files; created if need be
     #[arg(id = "out", long = "out", value_name = "DIR")]
     pub(super) dir: PathBuf,
-    /// How many days the certificate is valid: 90, 90d or 1y. Nodes and clients do not check the dates of an authority
+    /// How many days the certificate is valid: 90, 90d or 1y. etcd's clients refuse all certificates of an expired authority
     #[arg(long, default_value_t = DAYS, value_parser = parse_days)]
     pub(super) days: u32,
     /// Overwrite files that exist

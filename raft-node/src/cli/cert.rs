@@ -1,7 +1,7 @@
 //! `raft-node cert`: a private certificate authority in a folder.
 
 use std::path::{Path, PathBuf};
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use anyhow::{Context as _, Result, bail};
 use raft_core::NodeId;
@@ -13,6 +13,8 @@ use super::{AuthorityArgs, CertCommand, Done, OutArgs, output, revoke};
 
 /// Holds the name of the cluster beside the authority's certificate, so that it need not be given again.
 pub(super) const CLUSTER_FILE: &str = "ca.cluster";
+
+const REPLACE: &str = "make another with `raft-node cert ca`, and replace the authority on all machines";
 
 pub(super) fn run(command: CertCommand) -> Result<Done> {
     output::text(&make(command)?)?;
@@ -40,16 +42,22 @@ pub(super) fn make(command: CertCommand) -> Result<String> {
             let (authority, cluster) = load(&from)?;
             let credentials = authority.issue_node(&cluster, NodeId(id), out.validity())?;
             check(&authority, &credentials)?;
+            warn_if_outlived(&authority, &out);
             hand_out(&from, &out, &format!("node-{id}"), &credentials)
         }
         CertCommand::Client { authority: from, name, out } => {
             let (authority, cluster) = load(&from)?;
             let credentials = authority.issue_client(&cluster, &name, out.validity())?;
             check(&authority, &credentials)?;
+            warn_if_outlived(&authority, &out);
             hand_out(&from, &out, &format!("client-{name}"), &credentials)
         }
         CertCommand::Etcd { authority: from, hosts, out } => {
             let (authority, _) = load(&from)?;
+            if authority.valid_until() < SystemTime::now() {
+                bail!("the authority has expired, so etcd's clients would refuse this certificate: {REPLACE}");
+            }
+            warn_if_outlived(&authority, &out);
             hand_out(&from, &out, "etcd", &authority.issue_server(&hosts, out.validity())?)
         }
         CertCommand::Revoke { authority: from, revoked } => revoke::run(&load(&from)?.0, &from.dir, revoked),
@@ -64,6 +72,17 @@ fn hand_out(authority: &AuthorityArgs, out: &OutArgs, name: &str, credentials: &
         output::hint(&output::labelled("warning", &format!("{error:#}. To revoke the certificate, keep a copy of it")));
     }
     Ok(written)
+}
+
+/// Warns if the authority expires well before the new certificate. With equal lifetimes it always expires a little sooner.
+fn warn_if_outlived(authority: &CertificateAuthority, out: &OutArgs) {
+    let what = match authority.valid_until().duration_since(SystemTime::now()) {
+        Ok(left) if left >= out.validity() / 10 * 9 => return,
+        Ok(left) => format!("expires in {} days, before this certificate", left.as_secs() / (24 * 3600)),
+        Err(_) => "has expired".to_owned(),
+    };
+    let text = format!("the authority {what}. etcd's clients refuse an expired authority: {REPLACE}");
+    output::hint(&output::labelled("warning", &text));
 }
 
 impl OutArgs {

@@ -60,7 +60,7 @@ struct ClusterArgs {
     /// Folder to write into, which must be new or empty
     #[arg(long, value_name = "DIR")]
     out: PathBuf,
-    /// How many days the certificates are valid: 90, 90d or 1y
+    /// How many days the certificates are valid: 90, 90d or 1y. Their authority is valid for ten years at least
     #[arg(long, default_value_t = values::DAYS, value_parser = parse_days)]
     days: u32,
     /// Serve etcd's v3 API too, with TLS, at this TCP port; further nodes on the same host take the ports after it.
@@ -148,7 +148,9 @@ fn write(
     };
     let out = |dir: &Path| OutArgs { dir: dir.to_owned(), days: args.days, force: false };
     let ca = folder("ca")?;
-    cert::make(CertCommand::Ca { cluster: args.cluster.clone(), out: out(&ca) })?;
+    // Short-lived certificates are renewed by the same authority.
+    let lasting = OutArgs { days: args.days.max(values::DAYS), ..out(&ca) };
+    cert::make(CertCommand::Ca { cluster: args.cluster.clone(), out: lasting })?;
     let authority = || AuthorityArgs { dir: ca.clone() };
     let copy = |name: &str, dir: &Path| durable::write(&dir.join(name), fs::read(ca.join(name))?, 0o644);
     let metrics = addresses::for_metrics(nodes, etcd)?;

@@ -78,8 +78,15 @@ impl Application for KvApplication {
 
     fn local_problem(&self, time: SystemTime) -> Option<String> {
         let expired = self.port_certificate.as_ref().and_then(|certificate| certificate.borrow().check_at(time).err());
-        let why = expired.map(|error| error.to_string()).or_else(|| self.port_metrics.as_ref()?.obstacle())?;
-        Some(format!("no client can connect to its etcd port: {why}"))
+        if let Some(why) = expired.map(|error| error.to_string()).or_else(|| self.port_metrics.as_ref()?.obstacle()) {
+            return Some(format!("no client can connect to its etcd port: {why}"));
+        }
+        let why = "etcd's clients refuse its etcd port: the authority of that port's certificate has expired";
+        (self.authority_valid_until()? < time).then(|| why.to_owned())
+    }
+
+    fn authority_valid_until(&self) -> Option<SystemTime> {
+        self.port_certificate.as_ref()?.borrow().authority_valid_until()
     }
 
     fn alarm(&self) -> Option<String> {

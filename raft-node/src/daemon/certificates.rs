@@ -38,6 +38,13 @@ pub(super) trait Identity: Sized {
 
     fn expires(&self) -> SystemTime;
 
+    fn authority_expires(&self) -> Option<SystemTime>;
+
+    /// Whether clients that dial this host accept the certificate.
+    fn is_for(&self, _host: &str) -> bool {
+        true
+    }
+
     /// Takes over what does not come from the files.
     fn in_place_of(self, _before: &Self) -> Self {
         self
@@ -52,6 +59,10 @@ impl Identity for TlsIdentity {
         self.valid_until()
     }
 
+    fn authority_expires(&self) -> Option<SystemTime> {
+        self.authority_valid_until()
+    }
+
     fn in_place_of(self, before: &Self) -> Self {
         self.with_secret_peers(before.secret_peers().clone())
     }
@@ -63,6 +74,14 @@ impl Identity for ServerIdentity {
 
     fn expires(&self) -> SystemTime {
         self.valid_until()
+    }
+
+    fn authority_expires(&self) -> Option<SystemTime> {
+        self.authority_valid_until()
+    }
+
+    fn is_for(&self, host: &str) -> bool {
+        self.names(host)
     }
 }
 
@@ -81,6 +100,8 @@ pub(super) struct Certificates<T> {
     /// Whether it has been logged that the files in `seen` cannot be used.
     is_told: bool,
     current: watch::Sender<T>,
+    /// The URL at which clients are told to dial, if the certificate should name its host.
+    pub(super) url: Option<String>,
 }
 
 impl Certificates<TlsIdentity> {
@@ -145,7 +166,7 @@ impl<T: Identity> Certificates<T> {
     /// The `first` certificate was loaded after the files had the contents `used`.
     fn of(files: Vec<PathBuf>, used: Contents, first: T, load: impl Fn() -> Result<T> + Send + Sync + 'static) -> Self {
         let current = watch::Sender::new(first);
-        Certificates { files, load: Box::new(load), seen: used.clone(), used, is_told: false, current }
+        Certificates { files, load: Box::new(load), seen: used.clone(), used, is_told: false, current, url: None }
     }
 
     /// Empty for a certificate that comes from a secret.
@@ -158,6 +179,33 @@ impl<T: Identity> Certificates<T> {
         self.current.subscribe()
     }
 
+    /// What keeps clients from accepting the certificate in use, or soon will. A start, `--check` and a reload all warn of
+    /// these.
+    pub(super) fn warnings(&self) -> Vec<String> {
+        let (current, name, file) = (self.current.borrow(), T::NAME, self.cert().display());
+        let mut warnings = Vec::new();
+        if let Some(what) = nearing(current.expires()) {
+            warnings.push(format!("{name} {what}: replace its files, {file} and its key; no restart is needed"));
+        }
+        if let Some(what) = current.authority_expires().and_then(nearing) {
+            warnings.push(format!(
+                "the authority of {name} {what}, and most TLS clients refuse an expired authority, as etcd's do: \
+                 replace the authority, and {file}"
+            ));
+        }
+        let Some(url) = &self.url else { return warnings };
+        let address = url.trim_start_matches("https://");
+        let host = address.rsplit_once(':').map_or(address, |(host, _)| host).trim_matches(['[', ']']);
+        if !current.is_for(host) {
+            warnings.push(format!(
+                "{name} lacks {host} as a subject alternative name, so most clients will refuse it at {url}. If that is \
+                 the URL of another node, correct `etcd.advertise`. Otherwise `raft-node cert etcd --host {host}` makes \
+                 a certificate that has it"
+            ));
+        }
+        warnings
+    }
+
     /// Checks the files as long as the node runs, and at once when it is told to `reload`.
     pub(super) async fn keep(mut self, reload: Arc<Notify>) {
         let mut told_at: Option<Instant> = None;
@@ -165,12 +213,11 @@ impl<T: Identity> Certificates<T> {
             if self.look() {
                 told_at = None;
             }
-            let left = self.current.borrow().expires().duration_since(SystemTime::now()).unwrap_or_default();
-            if left < EXPIRES_SOON && told_at.is_none_or(|told| told.elapsed() >= TOLD_EVERY) {
-                told_at = Some(Instant::now());
-                let (cert, days) = (self.cert().display(), left.as_secs() / (24 * 3600));
-                let what = if left.is_zero() { "has expired" } else { "expires soon" };
-                tracing::warn!(%cert, days, "{} {what}: replace its files; no restart is needed", T::NAME);
+            if told_at.is_none_or(|told| told.elapsed() >= TOLD_EVERY) {
+                for warning in self.warnings() {
+                    tracing::warn!("{warning}");
+                    told_at = Some(Instant::now());
+                }
             }
             if tokio::time::timeout(LOOKS_EVERY, reload.notified()).await.is_ok() {
                 // Whoever asks has finished writing them.
@@ -205,6 +252,15 @@ impl<T: Identity> Certificates<T> {
                 false
             }
         }
+    }
+}
+
+/// Says so if the `end` of a certificate is near, or has passed.
+fn nearing(end: SystemTime) -> Option<String> {
+    match end.duration_since(SystemTime::now()) {
+        Ok(left) if left >= EXPIRES_SOON => None,
+        Ok(left) => Some(format!("expires soon, in {} days", left.as_secs() / (24 * 3600))),
+        Err(_) => Some("has expired".to_owned()),
     }
 }
 

@@ -86,8 +86,7 @@ fn listens_on_tcp(config: &NodeConfig) -> Result<bool> {
 
 /// The part of [`check`] that does not look at the data directory.
 pub(crate) fn check_certificates(config: &NodeConfig) -> Result<Vec<String>> {
-    Certificates::load(config, None)?;
-    services::check(config)
+    Ok([Certificates::load(config, None)?.warnings(), services::check(config)?].concat())
 }
 
 /// Fails if the data directory has the folder `member` of etcd, or of a node in its place. A node would begin empty there.

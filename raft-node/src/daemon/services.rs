@@ -33,32 +33,25 @@ pub(super) struct Services {
 
 /// Checks what a start would need for `[etcd]`, and returns what it would warn of.
 pub(super) fn check(config: &NodeConfig) -> Result<Vec<String>> {
-    Ok(warnings(config, port_certificates(config)?.as_ref()))
+    let of_certificates = port_certificates(config)?.map(|it| it.warnings()).unwrap_or_default();
+    Ok([access_warnings(config), of_certificates].concat())
 }
 
 fn port_certificates(config: &NodeConfig) -> Result<Option<Certificates<ServerIdentity>>> {
     let Some(etcd) = &config.etcd else { return Ok(None) };
     let whose = if config.drop_in.is_some() { "for clients" } else { "of `[etcd]`" };
     let loaded = etcd.options.tls.clone().map(Certificates::load_for_port).transpose();
-    loaded.with_context(|| format!("the certificates {whose} cannot be used"))
+    let mut certificates = loaded.with_context(|| format!("the certificates {whose} cannot be used"))?;
+    if let (Some(certificates), None) = (&mut certificates, &config.drop_in) {
+        certificates.url = Some(etcd.advertise.clone());
+    }
+    Ok(certificates)
 }
 
-/// Settings for the port that can be meant, but are more likely mistakes.
-fn warnings(config: &NodeConfig, certificates: Option<&Certificates<ServerIdentity>>) -> Vec<String> {
-    let (Some(etcd), Some(certificates), None) = (&config.etcd, certificates, &config.drop_in) else {
-        return Vec::new();
-    };
-    let mut warnings = config.access.warnings(&config.cluster);
-    let address = etcd.advertise.trim_start_matches("https://");
-    let host = address.rsplit_once(':').map_or(address, |(host, _)| host).trim_matches(['[', ']']);
-    if !certificates.current().borrow().names(host) {
-        warnings.push(format!(
-            "the certificate of `[etcd]` lacks {host} as a subject alternative name, so most clients will refuse it at \
-             {}: `raft-node cert etcd --host {host}` makes one that has it",
-            etcd.advertise
-        ));
-    }
-    warnings
+/// Names in `[access]` that can be meant for the port, but are more likely mistakes.
+fn access_warnings(config: &NodeConfig) -> Vec<String> {
+    let has_tls = config.etcd.as_ref().is_some_and(|etcd| etcd.options.tls.is_some());
+    if has_tls && config.drop_in.is_none() { config.access.warnings(&config.cluster) } else { Vec::new() }
 }
 
 fn announcement(config: &NodeConfig) -> Announcement {
@@ -72,7 +65,7 @@ fn announcement(config: &NodeConfig) -> Announcement {
 impl Services {
     pub(super) fn prepare(config: &NodeConfig) -> Result<Self> {
         let certificates = port_certificates(config)?;
-        for warning in warnings(config, certificates.as_ref()) {
+        for warning in access_warnings(config) {
             tracing::warn!("{warning}");
         }
         let (retention, election_timeout) = (config.history_retention, config.raft.election_timeout);

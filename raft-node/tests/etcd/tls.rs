@@ -287,6 +287,40 @@ async fn the_certificate_of_the_port_is_checked_at_the_start() {
 }
 
 #[tokio::test]
+async fn a_reload_warns_of_a_missing_host_and_an_expired_authority_as_the_check_does() {
+    let secured = Secured::start("").await;
+    let metrics = SocketAddr::new(secured.address.ip(), secured.address.port() + 2063);
+    let own = secured.folder.path("out/node-1/etcd.pem");
+    fs::write(own, ["by-expired.pem", "ca-expired.pem"].map(|name| fs::read(sample(name)).unwrap()).concat()).unwrap();
+    secured.copy("node.key", "out/node-1/etcd.key");
+    for warning in ["the authority of the certificate of `[etcd]` has expired", "lacks 127.0.0.1 as a subject"] {
+        secured.node.prints(warning).await;
+        secured.folder.says("serve --config out/node-1/node.toml --check", 0, warning);
+    }
+    let has = async |request: &str, words: &str| {
+        let mut response = Http::send(metrics, request, "").await;
+        while !response.line().await?.contains(words) {}
+        Some(())
+    };
+    eventually("health tells", async || has("GET /health", "the authority of that port's certificate").await).await;
+    assert!(has("GET /metrics", "raft_authority_expiry_timestamp_seconds 1609459200").await.is_some());
+}
+
+#[test]
+fn an_authority_outlives_short_certificates_and_cert_says_if_it_does_not() {
+    let folder = Folder::new();
+    folder.says("init --cluster prod --out out --node 1=127.0.0.1:7400 --days 90", 0, "");
+    assert!(!folder.says("cert etcd --ca out/ca --host db --days 1y --out long", 0, "").contains("warning"));
+    folder.says("cert ca --cluster prod --days 90 --out ca", 0, "");
+    for kind in ["node --id 1", "client --name app", "etcd --host db"] {
+        folder.says(&format!("cert {kind} --ca ca --days 1y --out new"), 0, "the authority expires in 89 days");
+    }
+    fs::copy(sample("ca-expired.pem"), folder.path("ca/ca.pem")).unwrap();
+    fs::copy(sample("ca.key"), folder.path("ca/ca.key")).unwrap();
+    folder.says("cert etcd --ca ca --host db --out late", 1, "the authority has expired");
+}
+
+#[tokio::test]
 async fn a_node_is_not_healthy_while_the_certificate_of_its_port_is_out_of_date() {
     let secured = Secured::start("").await;
     let metrics = SocketAddr::new(secured.address.ip(), secured.address.port() + 2063);

@@ -194,6 +194,18 @@ tests:
         exp_samples:
           - {labels: '{alertname="RaftCertificateExpires", severity="warning", job="raft", instance="a"}', value: 1}
 
+  - name: only the authority expires
+    interval: 1m
+    input_series:
+      - {series: 'raft_certificate_expiry_timestamp_seconds{job="raft", instance="a"}', values: 99999999x5}
+      - {series: 'raft_authority_expiry_timestamp_seconds{job="raft", instance="a"}', values: 1209690x5}
+    promql_expr_test:
+      - {expr: *firing, eval_time: 1m, exp_samples: []}
+      - expr: *firing
+        eval_time: 2m
+        exp_samples:
+          - {labels: '{alertname="RaftCertificateExpires", severity="warning", job="raft", instance="a"}', value: 1}
+
   - name: one clock is ahead, one is behind, one is nearly right, and one is set right in time
     interval: 1m
     input_series:

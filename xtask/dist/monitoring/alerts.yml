@@ -115,9 +115,10 @@ groups:
         expr: >-
           raft_certificate_expiry_timestamp_seconds - time() < 14 * 86400
           or raft_etcd_certificate_expiry_timestamp_seconds - time() < 14 * 86400
+          or raft_authority_expiry_timestamp_seconds - time() < 14 * 86400
         labels: {severity: warning}
         annotations:
-          summary: "A certificate of {{ $labels.instance }} has {{ $value | humanizeDuration }} left."
+          summary: "A certificate of {{ $labels.instance }}, or its authority, has {{ $value | humanizeDuration }} left."
 
       - alert: RaftClockDiffers
         expr: abs(raft_agreed_time_offset_seconds) > 1

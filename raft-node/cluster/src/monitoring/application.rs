@@ -44,6 +44,11 @@ pub trait Application: Send + Sync {
         None
     }
 
+    /// When the authority expires that has signed the certificate of a port of its own.
+    fn authority_valid_until(&self) -> Option<SystemTime> {
+        None
+    }
+
     /// Whether it computes a checksum for which commands and reads wait. All members do so at the same time, so another
     /// leader, another node or a restart would not help.
     fn computes_checksum(&self) -> bool {

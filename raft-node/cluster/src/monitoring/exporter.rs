@@ -78,7 +78,7 @@ const COUNTERS: [(&str, &str, &str); 18] = [
 ];
 
 /// The same for gauges.
-const GAUGES: [(&str, &str, &str); 13] = [
+const GAUGES: [(&str, &str, &str); 14] = [
     (STORE_KEYS, "store_keys", "Keys in the key-value store at their last count"),
     (STORE_BYTES, "store_size_bytes", "Size of the files and buffers of that store"),
     ("ready", "ready", "0 while the node knows why it cannot serve clients, otherwise 1"),
@@ -90,6 +90,7 @@ const GAUGES: [(&str, &str, &str); 13] = [
     ("net.peers_connected", "connected_peers", "Other nodes that are connected"),
     ("net.clients_connected", "connected_clients", "Connections of clients"),
     ("certificate.expires", "certificate_expiry_timestamp_seconds", "When the node's certificate expires"),
+    ("authority.expires", "authority_expiry_timestamp_seconds", "When the first authority of its certificates expires"),
     (APP_VERSION, "app_version", "Version of the application of a Replica"),
     (APP_REQUIRED_VERSION, "app_required_version", "Version of that application which the state requires"),
 ];

@@ -45,6 +45,11 @@ pub(super) fn counters(metrics: &Metrics, findings: &Findings) -> Counters {
     };
     of_application.into_iter().for_each(|(name, value)| add(name, value));
     findings.node.repair.iter().flat_map(Repair::counters).for_each(|(name, value)| add(name, value));
+    let authorities =
+        [findings.node.tls.borrow().authority_valid_until(), findings.node.application.authority_valid_until()];
+    if let Some(end) = authorities.into_iter().flatten().min() {
+        add("authority.expires", end.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default().as_secs());
+    }
     if let Some(log) = &metrics.storage {
         add("log.writes", log.writes());
         add("log.syncs", log.syncs());

@@ -69,6 +69,7 @@ pub(super) fn find(survey: &Survey, now: u64) -> Vec<Problem> {
             ];
             found.extend(own.into_iter().flatten());
             found.extend(port_certificate(it, advice, now));
+            found.extend(authority(it, now));
             found.extend(clock(it));
             found.extend(slow_disk(it));
         }
@@ -215,6 +216,14 @@ fn certificate(status: &NodeStatus, advice: &dyn Advice, now: u64) -> Option<Pro
     let what = format!("The certificate of node {id} {}.", words::certificate(status, now)?);
     let remedy = advice.renew_certificate(id);
     (counter(status, "certificate.expires") < now + EXPIRES_SOON).then(|| Problem::warning(id, what, remedy))
+}
+
+fn authority(status: &NodeStatus, now: u64) -> Option<Problem> {
+    let id = status.node;
+    let end = *status.metrics.get("authority.expires")?;
+    let what = format!("The authority of a certificate of node {id} {}.", words::expiry(end, now));
+    let remedy = "Most TLS clients refuse an expired authority. Replace it, and the certificates that it has signed.";
+    (end < now + EXPIRES_SOON).then(|| Problem::warning(id, what, remedy))
 }
 
 fn port_certificate(status: &NodeStatus, advice: &dyn Advice, now: u64) -> Option<Problem> {

@@ -48,7 +48,8 @@ fn counters_are_put_into_words_and_only_bad_ones_are_problems() {
     type Counters<'a> = &'a [(&'a str, u64)];
     let disk =
         |free: u64| [("disk.size_bytes", 1 << 30), ("disk.free_bytes", free << 20), ("disk.reserved_bytes", 100 << 20)];
-    let cases: [(Counters<'_>, &str, Option<&str>); 16] = [
+    let cases: [(Counters<'_>, &str, Option<&str>); 17] = [
+        (&[("authority.expires", NOW + 13 * 86_400)], "expires in 13 days", Some("The authority of")),
         (&[("disk.slow", 1)], "many times slower", Some("The disk of node 3")),
         (&[("app.version", 3), ("app.required_version", 2)], "version 3; its state requires 2", None),
         (&disk(200), "200 MiB of 1024 MiB free", None),
