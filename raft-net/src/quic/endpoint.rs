@@ -19,7 +19,7 @@ use tokio::runtime::Handle;
 use tokio::sync::{Semaphore, mpsc, watch};
 use tokio::task::AbortHandle;
 
-use crate::ports::{Activity, CLIENT_TIMEOUT, Mark, OpenFiles, Origin, Places, network};
+use crate::ports::{Activity, CLIENT_TIMEOUT, LogLimit, Mark, OpenFiles, Origin, Places, network};
 use crate::quic::config::{Limits, NetConfig, NetSettings, with_first_windows};
 use crate::quic::congestion::CongestionControl;
 use crate::quic::dial::{Dial, keep_dialling, keep_knocking};
@@ -29,7 +29,7 @@ use crate::quic::fallback::Fallback;
 use crate::quic::founding::{self, Heard};
 use crate::quic::link::Link;
 use crate::quic::metrics::{NetMetrics, Reject, bump};
-use crate::quic::refusal::{Refusal, Seldom, TurnedAway};
+use crate::quic::refusal::{Refusal, TurnedAway};
 use crate::quic::reports::Reports;
 use crate::quic::sender::Lookups;
 use crate::quic::statement::{self, Misdirected};
@@ -127,8 +127,8 @@ pub(crate) struct Shared {
     /// Handshakes in progress, by source: a peer's address, or the [`network`] of anybody else.
     sources: Mutex<HashMap<IpAddr, usize>>,
     /// Limit how often failed handshakes and refused clients are logged.
-    failures: Seldom,
-    refused_clients: Seldom,
+    failures: LogLimit,
+    refused_clients: LogLimit,
     /// Whether nodes that are not peers are reported: [`Transport::take_introductions`].
     introductions: AtomicBool,
     pub(crate) turned_away: Mutex<TurnedAway>,
@@ -222,7 +222,7 @@ impl Shared {
     /// [`reject`](Self::reject) for a client. Clients may be many, and connect anew for each request: so only some refusals are logged.
     fn reject_client(&self, connection: &Connection, reason: Reject, code: CloseCode, detail: &str) {
         self.metrics.reject(reason);
-        if let Some(untold) = self.refused_clients.may_be_told() {
+        if let Some(untold) = self.refused_clients.admit() {
             tracing::warn!(address = %origin(connection), ?reason, detail, untold, "client refused");
         }
         code.close(connection, detail);
@@ -355,8 +355,8 @@ impl QuicTransport {
             links: Mutex::new(BTreeMap::new()),
             handshakes: AtomicUsize::new(0),
             sources: Mutex::default(),
-            failures: Seldom::default(),
-            refused_clients: Seldom::default(),
+            failures: LogLimit::new(1),
+            refused_clients: LogLimit::new(1),
             introductions: AtomicBool::new(false),
             turned_away: Mutex::default(),
             lookups: Lookups::default(),
@@ -574,13 +574,13 @@ async fn serve(shared: Arc<Shared>, incoming: Incoming, handshake: Handshake) {
             let reason = handshake_reject(&error);
             if has_given_up(&error) {
                 tracing::debug!(%address, "the caller has given up its handshake");
-            } else if let Some(untold) = shared.failures.may_be_told() {
+            } else if let Some(untold) = shared.failures.admit() {
                 tracing::warn!(%address, ?reason, error = explain(&error), untold, "handshake failed");
             }
             return shared.metrics.reject(reason);
         }
         Err(_) => {
-            if let Some(untold) = shared.failures.may_be_told() {
+            if let Some(untold) = shared.failures.admit() {
                 tracing::warn!(%address, untold, "handshake timed out");
             }
             return shared.metrics.reject(Reject::Handshake);

@@ -11,10 +11,11 @@ use quinn::Connection;
 use raft_core::{Envelope, GroupId, Message, NodeId};
 use tokio::sync::{Notify, OnceCell, Semaphore, watch};
 
+use crate::ports::LogLimit;
 use crate::quic::config::Limits;
 use crate::quic::endpoint::Shared;
 use crate::quic::metrics::{NetMetrics, bump};
-use crate::quic::refusal::{Outage, Seldom};
+use crate::quic::refusal::Outage;
 use crate::quic::tcp::is_tunnel;
 use crate::wire::close::CloseCode;
 use crate::wire::codec::{self, Channel, Preface};
@@ -43,9 +44,9 @@ pub(crate) struct Link {
     /// Permits for snapshot streams to the peer: as many as it accepts at a time, if it has the same limits.
     pub(crate) offers: Semaphore,
     /// Limits how often it is logged that the peer does not accept this node's certificate.
-    pub(crate) alerts: Seldom,
+    pub(crate) alerts: LogLimit,
     /// Limits how often it is logged that many packets are lost.
-    pub(crate) losses: Seldom,
+    pub(crate) losses: LogLimit,
     pub(crate) outage: Mutex<Outage>,
     /// Bytes of the messages to the peer and from it, and the messages that could not be queued.
     pub(crate) sent_bytes: AtomicU64,
@@ -67,8 +68,8 @@ impl Link {
             asks_for_tcp: Notify::new(),
             moved: Notify::new(),
             offers: Semaphore::new(limits.snapshot_streams() as usize),
-            alerts: Seldom::default(),
-            losses: Seldom::default(),
+            alerts: LogLimit::new(1),
+            losses: LogLimit::new(1),
             outage: Mutex::default(),
             sent_bytes: 0.into(),
             received_bytes: 0.into(),

@@ -33,7 +33,7 @@ pub(crate) async fn until_lossy(link: &Link) {
         while connection.close_reason().is_none() {
             let path = connection.stats().path;
             if meter.is_lossy(path.sent_packets, path.lost_packets) {
-                if link.losses.may_be_told().is_some() {
+                if link.losses.admit().is_some() {
                     tracing::warn!(peer = %link.peer, "many packets to a peer are lost over UDP; trying TCP");
                 }
                 return;

@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 use std::mem::Discriminant;
 use std::time::{Duration, Instant};
 
-use parking_lot::Mutex;
 use quinn::ConnectionError;
 use raft_core::NodeId;
 
@@ -30,27 +29,6 @@ impl Refusal {
         let ConnectionError::ApplicationClosed(close) = reason else { return None };
         let code = CloseCode::of(close.error_code.into_inner()).filter(|code| code.concerns_identity())?;
         Some(Refusal { code, reason: excerpt(&close.reason) })
-    }
-}
-
-/// Limits how often something is logged that strangers can cause as often as they like. Holds when it was logged last,
-/// and how often it was suppressed since.
-#[derive(Debug, Default)]
-pub(crate) struct Seldom(Mutex<(Option<Instant>, u64)>);
-
-/// Shortest time between two messages of a [`Seldom`].
-const SELDOM: Duration = Duration::from_secs(10);
-
-impl Seldom {
-    /// `Some` if the message may be logged now, with the number of times that it was suppressed since the last one.
-    pub(crate) fn may_be_told(&self) -> Option<u64> {
-        let (told_at, untold) = &mut *self.0.lock();
-        if told_at.is_some_and(|at| at.elapsed() < SELDOM) {
-            *untold += 1;
-            return None;
-        }
-        *told_at = Some(Instant::now());
-        Some(std::mem::take(untold))
     }
 }
 
@@ -107,15 +85,6 @@ mod tests {
     fn closed(code: u32, reason: &'static [u8]) -> ConnectionError {
         let close = ApplicationClose { error_code: VarInt::from_u32(code), reason: Bytes::from_static(reason) };
         ConnectionError::ApplicationClosed(close)
-    }
-
-    #[test]
-    fn what_happens_often_is_told_once() {
-        let seldom = Seldom::default();
-        let told: Vec<_> = (0..3).map(|_| seldom.may_be_told()).collect();
-        assert_eq!(told, [Some(0), None, None]);
-        seldom.0.lock().0 = None;
-        assert_eq!(seldom.may_be_told(), Some(2));
     }
 
     #[test]

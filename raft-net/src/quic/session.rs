@@ -81,7 +81,7 @@ pub(crate) async fn run(
     let refusal = Refusal::of(&reason);
     // With TLS 1.3, the dialler's handshake ends before the other end has checked its certificate: the alert comes
     // later.
-    if !session.is_proven() && is_alert(&reason) && link.alerts.may_be_told().is_some() {
+    if !session.is_proven() && is_alert(&reason) && link.alerts.admit().is_some() {
         tracing::warn!(peer = %link.peer, reason = explain(&reason), "it does not accept this node's certificate");
     }
     if was_current {

@@ -17,9 +17,8 @@ use tokio::sync::watch;
 use super::framing::{self, FramingError};
 use super::socket::Tunnels;
 use super::tunnel::{State, Tunnel};
-use crate::ports::{Origin, Place, Places};
+use crate::ports::{LogLimit, Origin, Place, Places};
 use crate::quic::error::NetError;
-use crate::quic::refusal::Seldom;
 
 const BACKLOG: u32 = 1024;
 /// Size of the buffer for the preface. It also takes the whole request of a client of HTTP, who then sees a clean end.
@@ -48,12 +47,12 @@ pub(crate) async fn accept(
     strangers: Arc<Places>,
     is_peer: impl Fn(IpAddr) -> bool,
 ) {
-    let (failures, refusals) = (Seldom::default(), Arc::new(Seldom::default()));
+    let (failures, refusals) = (LogLimit::new(1), Arc::new(LogLimit::new(1)));
     loop {
         let (stream, from) = match listener.accept().await {
             Ok(accepted) => accepted,
             Err(error) => {
-                if let Some(untold) = failures.may_be_told() {
+                if let Some(untold) = failures.admit() {
                     tracing::warn!(%error, untold, "cannot accept a TCP connection at the port for peers");
                 }
                 tokio::time::sleep(PAUSE).await;
@@ -79,7 +78,7 @@ struct Call {
 }
 
 impl Call {
-    async fn serve(self, stream: TcpStream, place: Place, refusals: Arc<Seldom>) {
+    async fn serve(self, stream: TcpStream, place: Place, refusals: Arc<LogLimit>) {
         let ended = tokio::select! {
             ended = self.carry(stream) => ended,
             () = self.loses_place(place) => Err(io::ErrorKind::TimedOut.into()),
@@ -89,7 +88,7 @@ impl Call {
         let is_malformed = error.get_ref().is_some_and(<dyn std::error::Error + Send + Sync>::is::<FramingError>);
         if !is_malformed {
             tracing::debug!(address = %self.from, %error, "a TCP connection has failed");
-        } else if let Some(untold) = refusals.may_be_told() {
+        } else if let Some(untold) = refusals.admit() {
             tracing::warn!(address = %self.from, %error, untold, "a TCP connection to the port for peers is closed");
         }
     }
