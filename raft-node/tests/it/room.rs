@@ -211,3 +211,12 @@ async fn a_command_over_the_limit_is_refused_and_disturbs_nobody_on_the_same_con
     assert!(matches!(long, Err(Error::TooLarge { .. })), "{long:?}");
     other.expect("the connection is as good as before");
 }
+
+#[tokio::test]
+async fn clients_that_are_never_dropped_keep_nobody_out_and_come_back_by_themselves() {
+    let cluster = Cluster::start_with(1, "[limits]\nmax_client_connections = 2").await;
+    let leaked: Vec<_> = (0..5).map(|_| cluster.client()).collect();
+    for client in leaked.iter().chain(&leaked) {
+        client.put(b"k", b"v").await.expect("written");
+    }
+}
