@@ -48,8 +48,8 @@ async fn list(client: &Arc<Client>, range: Range, consistency: Consistency) -> R
     let is_page = range.is_page() && !range.has_filter() && keys.end.len() <= SMALL_BYTES;
     let known = if is_page { known_count(client, &keys, range.revision).await } else { None };
     let memory = Reservation::new(client.clone());
-    let list = service::List { range, wants_count: known.is_none(), sink: Encoded::default(), memory };
-    let done = client.kv_service().list(client.caller.as_ref(), list, consistency).await?;
+    let list = service::List { range, wants_count: known.is_none(), memory };
+    let done = client.kv_service().list::<Encoded, _>(client.caller.as_ref(), list, consistency).await?;
     let header = client.header_of(&done);
     let Listed { sink: encoded, memory, revision, more, count } = done.value;
     let count = known.unwrap_or(count);
@@ -70,9 +70,9 @@ async fn known_count(client: &Client, keys: &KeyRange, revision: i64) -> Option<
         return Some(count);
     }
     let range = Range { revision, count_only: true, ..Range::of(KeyRange { start, end: keys.start.clone() }) };
-    let between = service::List { range, wants_count: true, sink: Vec::new(), memory: Uncounted };
+    let between = service::List { range, wants_count: true, memory: Uncounted };
     // If this read fails, the client's own read tells why.
-    let between = client.kv_service().list(Some(&Caller::Node), between, Consistency::Stale).await.ok()?;
+    let between = client.kv_service().list::<Vec<_>, _>(Some(&Caller::Node), between, Consistency::Stale).await.ok()?;
     count.checked_sub(between.value.count)
 }
 

@@ -147,9 +147,9 @@ async fn first(
     consistency: Consistency,
 ) -> Result<Done<Option<KeyValue>>, Error> {
     let range = Range { revision, ..queue::first(name) };
-    let list = List { range, wants_count: false, sink: Vec::new(), memory: Uncounted };
+    let list = List { range, wants_count: false, memory: Uncounted };
     let Done { revision, term, mut value } =
-        client.kv_service().list(client.caller.as_ref(), list, consistency).await?;
+        client.kv_service().list::<Vec<_>, _>(client.caller.as_ref(), list, consistency).await?;
     Ok(Done { revision, term, value: value.sink.pop() })
 }
 

@@ -95,6 +95,7 @@ pub(crate) async fn hash(client: Arc<Client>, _: pb::HashRequest) -> Result<pb::
 }
 
 /// The checksum of the keys that it has been given.
+#[derive(Default)]
 struct Hash(u32);
 
 impl Sink for Hash {
@@ -107,8 +108,8 @@ impl Sink for Hash {
 pub(crate) async fn hash_kv(client: Arc<Client>, request: pb::HashKvRequest) -> Result<pb::HashKvResponse, Status> {
     let kv_service = client.kv_service();
     let range = Range { revision: request.revision, ..Range::of(KeyRange::ALL) };
-    let list = List { range, wants_count: false, sink: Hash(0), memory: Uncounted };
-    let done = kv_service.list(client.caller.as_ref(), list, Linearizable).await?;
+    let list = List { range, wants_count: false, memory: Uncounted };
+    let done = kv_service.list::<Hash, _>(client.caller.as_ref(), list, Linearizable).await?;
     Ok(pb::HashKvResponse {
         header: client.header_of(&done),
         hash: done.value.sink.0,

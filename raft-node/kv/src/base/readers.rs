@@ -11,15 +11,16 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use tokio::sync::Semaphore;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use super::error::KvError;
-use crate::commands::{Failure, KeyValue, RangeReply, TxnReply};
+use crate::commands::{BRIEF_WORK, Failure, KeyValue, RangeReply, TxnReply};
 
-/// Least and most reads that run at a time. There are more of them than cores, so that a few very long reads do not
-/// hold up all others.
+/// Least and most reads of each [`Weight`] that run at a time.
 const FEWEST_THREADS: usize = 8;
 const MOST_THREADS: usize = 64;
+/// Most work of a light read: some 4000 values, or 60 000 keys without them.
+const LIGHT_WORK: u64 = 4 * BRIEF_WORK;
 
 /// Takes the keys of a range, in the order of the reply.
 pub trait Sink {
@@ -50,8 +51,9 @@ impl std::ops::Add for Size {
     }
 }
 
-/// Is asked before each step of a read whether the read may go on, and grow to this size.
-pub(crate) type Allow<'a> = &'a mut dyn FnMut(Size) -> bool;
+/// Is asked before each step of a read whether the read may go on, and grow to this size. The second argument is the
+/// [work](crate::commands::MAX_WORK) that the read has done so far.
+pub(crate) type Allow<'a> = &'a mut dyn FnMut(Size, u64) -> bool;
 
 /// Why a long read has no result.
 #[derive(Debug)]
@@ -89,10 +91,40 @@ pub(crate) trait LongRead: Send {
 /// Runs on the store's thread, so it must only pass the read on.
 pub(crate) type Start = Box<dyn FnOnce(Box<dyn LongRead>) + Send>;
 
+/// Each weight has its own turns, so that no number of heavy reads shuts out the light ones.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Weight {
+    /// Every read begins as a light one.
+    Light,
+    /// The read has done more than [`LIGHT_WORK`].
+    Heavy,
+}
+
+/// The right to a thread and a view.
+pub(crate) struct Turn {
+    permit: OwnedSemaphorePermit,
+    heavy_turns: Arc<Semaphore>,
+    weight: Weight,
+}
+
+impl Turn {
+    /// Whether a read that has done so much work may go on. For that a light turn may have to become a heavy one. If no
+    /// heavy turn is free, the read must give up its turn and its view, and begin again as a heavy read.
+    pub(crate) fn covers(&mut self, work: u64) -> bool {
+        if self.weight == Weight::Light && work > LIGHT_WORK {
+            let Ok(permit) = self.heavy_turns.clone().try_acquire_owned() else { return false };
+            self.permit = permit;
+            self.weight = Weight::Heavy;
+        }
+        true
+    }
+}
+
 /// The readers that wait for their views.
 pub(crate) struct Readers {
-    /// Each long read has a permit, from before it gets its view. That limits the threads, and the memory of views.
-    pub(crate) turns: Arc<Semaphore>,
+    /// Each long read has a permit of one of these, from before it gets its view. That limits threads and views.
+    light_turns: Arc<Semaphore>,
+    heavy_turns: Arc<Semaphore>,
     waiting: Mutex<HashMap<u64, Start>>,
     tickets: AtomicU64,
 }
@@ -104,6 +136,16 @@ pub(crate) struct Ticket<'a> {
 }
 
 impl Readers {
+    /// Waits for a turn. The caller must not have another.
+    pub(crate) async fn turn(&self, weight: Weight) -> Turn {
+        let turns = match weight {
+            Weight::Light => &self.light_turns,
+            Weight::Heavy => &self.heavy_turns,
+        };
+        let permit = turns.clone().acquire_owned().await.expect("the semaphores are never closed");
+        Turn { permit, heavy_turns: self.heavy_turns.clone(), weight }
+    }
+
     pub(crate) fn enter(&self, start: Start) -> Ticket<'_> {
         let number = self.tickets.fetch_add(1, Relaxed);
         self.waiting.lock().insert(number, start);
@@ -125,13 +167,42 @@ impl Drop for Ticket<'_> {
 impl Default for Readers {
     fn default() -> Self {
         let cores = std::thread::available_parallelism().map_or(1, NonZero::get);
-        let turns = Arc::new(Semaphore::new((2 * cores).clamp(FEWEST_THREADS, MOST_THREADS)));
-        Readers { turns, waiting: Mutex::default(), tickets: AtomicU64::new(0) }
+        let turns = || Arc::new(Semaphore::new((2 * cores).clamp(FEWEST_THREADS, MOST_THREADS)));
+        Readers { light_turns: turns(), heavy_turns: turns(), waiting: Mutex::default(), tickets: AtomicU64::new(0) }
     }
 }
 
 impl fmt::Debug for Readers {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        formatter.debug_struct("Readers").field("turns", &self.turns).finish_non_exhaustive()
+        formatter
+            .debug_struct("Readers")
+            .field("light_turns", &self.light_turns)
+            .field("heavy_turns", &self.heavy_turns)
+            .finish_non_exhaustive()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures_util::FutureExt as _;
+
+    use super::*;
+
+    #[test]
+    fn heavy_reads_leave_all_light_turns_free() {
+        let readers = Readers::default();
+        let turns = readers.light_turns.available_permits();
+        let light_turn = || readers.turn(Weight::Light).now_or_never().unwrap();
+        let mut heavy: Vec<_> = (0..turns).map(|_| light_turn()).collect();
+        assert!(heavy.iter_mut().all(|turn| turn.covers(LIGHT_WORK + 1) && turn.covers(u64::MAX)));
+
+        let mut light: Vec<_> = (0..turns).map(|_| light_turn()).collect();
+        assert!(light.iter_mut().all(|turn| turn.covers(LIGHT_WORK) && !turn.covers(LIGHT_WORK + 1)));
+
+        let mut waiting = Box::pin(readers.turn(Weight::Heavy));
+        assert!(waiting.as_mut().now_or_never().is_none());
+        heavy.pop();
+        assert!(!light[0].covers(LIGHT_WORK + 1), "the read that has waited comes first");
+        assert!(waiting.now_or_never().unwrap().covers(u64::MAX));
     }
 }

@@ -8,7 +8,7 @@ use tokio::time::timeout_at;
 
 use super::{Done, Error, KvService};
 use crate::auth::Caller;
-use crate::base::readers::{Allow, Halt, LongRead, Sink, Size};
+use crate::base::readers::{Allow, Halt, LongRead, Sink, Size, Turn, Weight};
 use crate::commands::{Failure, Op, OpReply, Query, Range, RangeReply, Txn, TxnReply, request};
 
 /// Counts the memory of a read.
@@ -30,12 +30,11 @@ impl Memory for Uncounted {
     }
 }
 
-/// A range, and where its keys go.
-pub struct List<S, M> {
+/// A range that is to be read.
+pub struct List<M> {
     pub range: Range,
     /// Whether the count must be that of the whole range, also if the limit leaves out keys.
     pub wants_count: bool,
-    pub sink: S,
     pub memory: M,
 }
 
@@ -49,6 +48,9 @@ pub struct Listed<S, M> {
     pub more: bool,
     pub count: u64,
 }
+
+/// Reads from a view, on a thread of the pool.
+type Read<T> = fn(&dyn LongRead, Allow<'_>) -> Result<T, Halt>;
 
 impl KvService {
     /// Answers a transaction that cannot write, at one revision. A long one counts in the `memory` while it is read.
@@ -66,25 +68,25 @@ impl KvService {
         Ok(done)
     }
 
-    /// Reads a range at one revision.
-    pub async fn list<S: Sink + Send + 'static, M: Memory>(
+    /// Reads a range at one revision into a new sink.
+    pub async fn list<S: Sink + Default + Send + 'static, M: Memory>(
         &self,
         caller: Option<&Caller>,
-        list: List<S, M>,
+        list: List<M>,
         consistency: Consistency,
     ) -> Result<Done<Listed<S, M>>, M::Error> {
-        let List { range, wants_count, mut sink, mut memory } = list;
+        let List { range, wants_count, mut memory } = list;
         let wanted = range.revision.max(0);
         let txn = Txn::of(Op::Range(Range { revision: wanted, ..range }));
         let done = match self.read_short(caller, &txn, consistency).await? {
             Some(Done { revision, term, value }) => {
+                let mut sink = S::default();
                 let reply = pass_on(value, &mut sink, &mut memory)?;
                 Done { revision, term, value: (reply, sink) }
             }
             None => {
-                let read = move |read: &dyn LongRead, allow: Allow<'_>| Ok((read.range(&mut sink, allow)?, sink));
                 let done;
-                (done, memory) = self.read_long(caller, txn, wants_count, memory, read).await?;
+                (done, memory) = self.read_long(caller, txn, wants_count, memory, read_range::<S>).await?;
                 done
             }
         };
@@ -108,39 +110,69 @@ impl KvService {
     }
 
     /// Waits for a turn, has the store hand the transaction over, and runs `read` on another thread. That ends soon after
-    /// this future is dropped.
+    /// this future is dropped. A read that turns out to be heavy while no heavy turn is free begins once more.
     async fn read_long<T: Send + 'static, M: Memory>(
         &self,
         caller: Option<&Caller>,
         txn: Txn,
         wants_counts: bool,
         mut memory: M,
-        read: impl FnOnce(&dyn LongRead, Allow<'_>) -> Result<T, Halt> + Send + 'static,
+        read: Read<T>,
     ) -> Result<(Done<T>, M), M::Error> {
         let attempts = self.begin_read();
         let readers = self.store().readers();
-        let turn = timeout_at(attempts.end, readers.turns.clone().acquire_owned()).await.map_err(|_| Error::Busy)?;
-        let (sender, outcome) = oneshot::channel();
-        let run = move |view: Box<dyn LongRead>| {
-            let mut refusal = None;
-            let outcome = read(&*view, &mut |size| {
-                refusal = memory.reserve(size).err();
-                refusal.is_none() && !sender.is_closed()
-            });
-            let _ = sender.send(match outcome {
-                Ok(value) => Ok((value, memory)),
-                Err(halt) => Err(refusal.unwrap_or_else(|| error_of(halt).into())),
-            });
-            drop((view, turn));
-        };
-        let runtime = Handle::current();
-        let ticket = readers.enter(Box::new(move |view| drop(runtime.spawn_blocking(move || run(view)))));
-        let query = Query::View { txn, wants_counts, ticket: ticket.number };
-        let Done { revision, term, value: () } = self.ask_here(caller, &query, Consistency::Stale, &attempts).await?;
-        drop(ticket);
-        let (value, memory) = outcome.await.map_err(|_| Error::Stopped)??;
-        Ok((Done { revision, term, value }, memory))
+        for weight in [Weight::Light, Weight::Heavy] {
+            let mut turn = timeout_at(attempts.end, readers.turn(weight)).await.map_err(|_| Error::Busy)?;
+            let (sender, outcome) = oneshot::channel();
+            let run = move |view: Box<dyn LongRead>| {
+                let outcome = read_in_turn(view, read, &mut turn, &mut memory, || sender.is_closed());
+                drop(turn);
+                let _ = sender.send(outcome.map(|value| (value, memory)));
+            };
+            let runtime = Handle::current();
+            let ticket = readers.enter(Box::new(move |view| drop(runtime.spawn_blocking(move || run(view)))));
+            let query = Query::View { txn: txn.clone(), wants_counts, ticket: ticket.number };
+            let Done { revision, term, value: () } =
+                self.ask_here(caller, &query, Consistency::Stale, &attempts).await?;
+            drop(ticket);
+            let value;
+            (value, memory) = outcome.await.map_err(|_| Error::Stopped)??;
+            if let Some(value) = value {
+                return Ok((Done { revision, term, value }, memory));
+            }
+            memory.reserve(Size::default())?;
+        }
+        Err(Error::Busy.into())
     }
+}
+
+/// `None`: the turn does not cover the read's work.
+fn read_in_turn<T, M: Memory>(
+    view: Box<dyn LongRead>,
+    read: Read<T>,
+    turn: &mut Turn,
+    memory: &mut M,
+    is_cancelled: impl Fn() -> bool,
+) -> Result<Option<T>, M::Error> {
+    let mut refusal = None;
+    let mut is_covered = true;
+    let outcome = read(&*view, &mut |size, work| {
+        refusal = memory.reserve(size).err();
+        is_covered = turn.covers(work);
+        refusal.is_none() && is_covered && !is_cancelled()
+    });
+    drop(view);
+    match (outcome, refusal) {
+        (Ok(value), _) => Ok(Some(value)),
+        (Err(_), Some(refusal)) => Err(refusal),
+        (Err(_), None) if !is_covered => Ok(None),
+        (Err(halt), None) => Err(error_of(halt).into()),
+    }
+}
+
+fn read_range<S: Sink + Default>(read: &dyn LongRead, allow: Allow<'_>) -> Result<(RangeReply, S), Halt> {
+    let mut sink = S::default();
+    Ok((read.range(&mut sink, allow)?, sink))
 }
 
 /// Gives the sink the keys of a transaction that was just one range. Returns the rest of the range's reply.

@@ -187,7 +187,7 @@ impl<'a> Lister<'a> {
         if size.bytes + size.keys * KeyValue::OVERHEAD > self.most_bytes {
             return Err(Failure::ReplyTooLarge.into());
         }
-        if self.read.view.is_closed() || !(self.allow)(size) {
+        if self.read.view.is_closed() || !(self.allow)(size, self.work.done()) {
             return Err(Halt::Abandoned);
         }
         Ok(())

@@ -5,7 +5,7 @@ use std::thread;
 
 use super::revisions::{Node, all, delete, numbered};
 use crate::base::readers::{Halt, Size};
-use crate::commands::{Command, Failure, Field, KeyRange, KeyValue, Op, Put, Query, Range, Txn, TxnReply};
+use crate::commands::{Command, Failure, Field, KEY_WORK, KeyRange, KeyValue, Op, Put, Query, Range, Txn, TxnReply};
 
 const KEYS: u16 = 100;
 
@@ -32,7 +32,7 @@ fn two_long_ranges_and_a_write_proceed_at_the_same_time() {
         let reader = thread::spawn(move || {
             let mut items: Vec<KeyValue> = Vec::new();
             let mut pause = Some((is_midway, is_resumed));
-            let mut allow = |size: Size| {
+            let mut allow = |size: Size, _: u64| {
                 if let Some((is_midway, is_resumed)) = pause.take_if(|_| size.keys > usize::from(KEYS / 2)) {
                     is_midway.send(()).unwrap();
                     let _ = is_resumed.recv();
@@ -79,7 +79,7 @@ fn a_read_outlasts_the_removal_of_all_that_it_reads() {
             node.write::<()>(&Command::Compact { revision }).unwrap();
             node.sweep(true);
         }
-        assert_eq!(read.txn(&mut |_| true).unwrap(), expected);
+        assert_eq!(read.txn(&mut |_, _| true).unwrap(), expected);
     }
 }
 
@@ -108,7 +108,7 @@ fn a_store_that_is_closed_ends_its_reads_and_waits_for_them() {
     let read = node.hand_over(&Txn::of(Op::Range(everything()))).unwrap();
     let reader = thread::spawn(move || {
         loop {
-            if let Err(halt) = read.txn(&mut |_| true) {
+            if let Err(halt) = read.txn(&mut |_, _| true) {
                 return halt;
             }
         }
@@ -125,9 +125,9 @@ fn values_count_before_they_are_read_and_only_those_of_the_reply() {
     let newest = Range { limit: 10, sort_by: Field::ModRevision, descending: true, ..everything() };
     let read = node.hand_over(&Txn::of(Op::Range(newest))).unwrap();
     let mut items = Vec::new();
-    assert!(matches!(read.range(&mut items, &mut |size| size.bytes < 10_030), Err(Halt::Abandoned)));
+    assert!(matches!(read.range(&mut items, &mut |size, _| size.bytes < 10_030), Err(Halt::Abandoned)));
     assert!(items.is_empty());
-    read.range(&mut items, &mut |size| size.bytes <= 10_030).unwrap();
+    read.range(&mut items, &mut |size, _| size.bytes <= 10_030).unwrap();
     assert_eq!(items.len(), 10);
 }
 
@@ -158,4 +158,16 @@ fn a_count_is_short_for_longer_than_a_list_of_keys() {
     assert!(is_short(Range { count_only: true, ..everything() }));
     assert!(is_short(Range { limit: 1, ..everything() }));
     assert!(!is_short(Range { keys_only: true, ..everything() }));
+}
+
+#[test]
+fn a_read_reports_its_work_also_if_its_reply_stays_small() {
+    let mut node = filled();
+    let sorted = Range { limit: 1, sort_by: Field::ModRevision, descending: true, ..everything() };
+    let filtered = Range { mod_revisions: [i64::MAX, 0], ..everything() };
+    for range in [sorted, filtered] {
+        let read = node.hand_over(&Txn::of(Op::Range(range))).unwrap();
+        let outcome = read.range(&mut Vec::new(), &mut |_, work| work < u64::from(KEYS) * KEY_WORK);
+        assert!(matches!(outcome, Err(Halt::Abandoned)));
+    }
 }

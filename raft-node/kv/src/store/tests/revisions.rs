@@ -112,7 +112,7 @@ impl Node {
     pub(super) fn long_txn(&mut self, txn: &Txn, mut between: impl FnMut(&mut Node)) -> Result<TxnReply, Failure> {
         let read = self.hand_over(txn)?;
         between(self);
-        let outcome = read.txn(&mut |_| {
+        let outcome = read.txn(&mut |_, _| {
             between(self);
             true
         });
@@ -128,7 +128,7 @@ impl Node {
         let read = self.hand_over(&Txn::of(Op::Range(range.clone())))?;
         between(self);
         let mut items = Vec::new();
-        let outcome = read.range(&mut items, &mut |_| {
+        let outcome = read.range(&mut items, &mut |_, _| {
             between(self);
             true
         });
