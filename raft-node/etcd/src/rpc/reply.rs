@@ -61,7 +61,34 @@ pub(crate) fn check_size(client: &Client, bytes: usize) -> Result<(), Unsent> {
     if bytes > limit.max(SMALL_BYTES) { Err(Unsent::TooLarge { limit }) } else { Ok(()) }
 }
 
-/// Counts the keys of a reply as buffered while they are read.
+/// Counts only the view of a long read. For a read whose sink keeps nothing, or that has only a few keys.
+pub(crate) struct ViewMemory {
+    /// The node's budget. A view is no part of what the connection gets, which limits the reply.
+    buffered: Arc<Budget>,
+}
+
+impl ViewMemory {
+    pub(crate) fn new(client: &Client) -> Self {
+        ViewMemory { buffered: client.api.metrics.buffered.clone() }
+    }
+}
+
+impl Memory for ViewMemory {
+    type Error = Error;
+    type Charge = Option<Charge>;
+
+    fn charge_view(&self, bytes: usize) -> Result<Option<Charge>, Error> {
+        // On an idle node, any view must fit beside the largest reply.
+        let bytes = bytes.min(self.buffered.limit() / 2);
+        (bytes > SMALL_BYTES).then(|| self.buffered.charge(bytes).ok_or(Error::Busy)).transpose()
+    }
+
+    fn reserve(&mut self, _: Size) -> Result<(), Error> {
+        Ok(())
+    }
+}
+
+/// Counts the keys of a reply as buffered while they are read, and the view that they are read from.
 pub(crate) struct Reservation {
     client: Arc<Client>,
     /// `None`: the keys are few.
@@ -76,6 +103,11 @@ impl Reservation {
 
 impl Memory for Reservation {
     type Error = Unsent;
+    type Charge = Option<Charge>;
+
+    fn charge_view(&self, bytes: usize) -> Result<Option<Charge>, Unsent> {
+        Ok(ViewMemory::new(&self.client).charge_view(bytes)?)
+    }
 
     fn reserve(&mut self, size: Size) -> Result<(), Unsent> {
         let bytes = size.bytes + size.keys * KEY_BYTES;
@@ -182,5 +214,19 @@ impl<T: Message> Reply for WithKeys<T> {
             Some(charge) => Bytes::from_owner(Charged(bytes, charge)),
             None => bytes.into(),
         }))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn views_are_refused_when_the_budget_is_used_up_but_never_on_an_idle_node() {
+        let memory = ViewMemory { buffered: Budget::new(1 << 20) };
+        let charges = [usize::MAX, 400 << 10].map(|bytes| memory.charge_view(bytes).unwrap());
+        assert_eq!(memory.charge_view(400 << 10).err(), Some(Error::Busy));
+        drop(charges);
+        assert_eq!(memory.buffered.used(), 0);
     }
 }

@@ -10,14 +10,14 @@ use raft_node_etcd_proto::etcdserverpb::response_op::Response;
 use raft_node_kv::auth::Caller;
 use raft_node_kv::commands::{Command, Failure, KeyRange, OpReply, Range, Reading, Request, Txn, TxnReply, request};
 use raft_node_kv::config::Right;
-use raft_node_kv::service::{self, Error, Listed, Uncounted};
+use raft_node_kv::service::{self, Error, Listed};
 use tonic::Code;
 
 use crate::api::{Client, SMALL_BYTES};
 use crate::base::convert;
 use crate::base::errors::{Status, status};
 use crate::rpc::list::{Encoded, List};
-use crate::rpc::reply::{Reservation, Unsent, WithKeys};
+use crate::rpc::reply::{Reservation, Unsent, ViewMemory, WithKeys};
 
 /// How long a physical compaction waits for the watchers that keep up.
 const WATCHERS_WITHIN: Duration = Duration::from_secs(1);
@@ -70,7 +70,7 @@ async fn known_count(client: &Client, keys: &KeyRange, revision: i64) -> Option<
         return Some(count);
     }
     let range = Range { revision, count_only: true, ..Range::of(KeyRange { start, end: keys.start.clone() }) };
-    let between = service::List { range, wants_count: true, memory: Uncounted };
+    let between = service::List { range, wants_count: true, memory: ViewMemory::new(client) };
     // If this read fails, the client's own read tells why.
     let between = client.kv_service().list::<Vec<_>, _>(Some(&Caller::Node), between, Consistency::Stale).await.ok()?;
     count.checked_sub(between.value.count)

@@ -13,7 +13,7 @@ use raft_node_kv::commands::{
     Compare, Failure, Field, KeyRange, KeyValue, Op, Put, Range, Relation, Txn, TxnReply, new_lease_id, request,
 };
 use raft_node_kv::service::queue::{Place, Turn};
-use raft_node_kv::service::{Done, Error, List, Uncounted, queue};
+use raft_node_kv::service::{Done, Error, List, queue};
 use tokio::sync::oneshot;
 use tonic::Code;
 
@@ -21,6 +21,7 @@ use crate::api::{Client, Messages};
 use crate::base::convert::key_value;
 use crate::base::errors::Status;
 use crate::hub::{Delivery, Subscription};
+use crate::rpc::reply::ViewMemory;
 
 /// Time to live of the lease that a client gets who names none, in seconds.
 const DEFAULT_TTL: i64 = 60;
@@ -62,8 +63,8 @@ async fn wait(client: &Client, name: &[u8], place: &Place, has_waited: &mut bool
     let own_key = KeyRange::one(place.0.key.clone());
     let needs = [Need::Keys(Access::Read, queue::keys(name)), Need::Keys(Access::Write, own_key)];
     loop {
-        let seen =
-            client.kv_service().read_txn(client.caller.as_ref(), place.look(name), Linearizable, Uncounted).await?;
+        let memory = ViewMemory::new(client);
+        let seen = client.kv_service().read_txn(client.caller.as_ref(), place.look(name), Linearizable, memory).await?;
         client.check(&client.kv_service().auth(), &needs)?;
         let before = match Place::turn(&seen.value) {
             Turn::First => return Ok((client.header_of(&seen), place.0.clone())),
@@ -147,7 +148,7 @@ async fn first(
     consistency: Consistency,
 ) -> Result<Done<Option<KeyValue>>, Error> {
     let range = Range { revision, ..queue::first(name) };
-    let list = List { range, wants_count: false, memory: Uncounted };
+    let list = List { range, wants_count: false, memory: ViewMemory::new(client) };
     let Done { revision, term, mut value } =
         client.kv_service().list::<Vec<_>, _>(client.caller.as_ref(), list, consistency).await?;
     Ok(Done { revision, term, value: value.sink.pop() })

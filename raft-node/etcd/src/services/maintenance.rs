@@ -10,13 +10,14 @@ use raft_node_etcd_proto::etcdserverpb::{self as pb, AlarmType};
 use raft_node_kv::auth::Need;
 use raft_node_kv::commands::{Alarm, KeyRange, KeyValue, Range, State, request};
 use raft_node_kv::config::Right;
-use raft_node_kv::service::{Done, Error, List, Sink, Uncounted};
+use raft_node_kv::service::{Done, Error, List, Sink};
 use tonic::Code;
 
 use super::backup;
 use crate::api::{Client, Messages};
 use crate::base::VERSION;
 use crate::base::errors::{Status, status};
+use crate::rpc::reply::ViewMemory;
 
 pub(crate) async fn node_status(client: Arc<Client>, _: pb::StatusRequest) -> Result<pb::StatusResponse, Status> {
     let kv_service = client.kv_service();
@@ -108,7 +109,7 @@ impl Sink for Hash {
 pub(crate) async fn hash_kv(client: Arc<Client>, request: pb::HashKvRequest) -> Result<pb::HashKvResponse, Status> {
     let kv_service = client.kv_service();
     let range = Range { revision: request.revision, ..Range::of(KeyRange::ALL) };
-    let list = List { range, wants_count: false, memory: Uncounted };
+    let list = List { range, wants_count: false, memory: ViewMemory::new(&client) };
     let done = kv_service.list::<Hash, _>(client.caller.as_ref(), list, Linearizable).await?;
     Ok(pb::HashKvResponse {
         header: client.header_of(&done),

@@ -105,6 +105,13 @@ pub(crate) struct Excerpt {
     values: List,
 }
 
+impl Excerpt {
+    /// The memory of its copies, without what it shares with the buffer.
+    pub(crate) fn copied_bytes(&self) -> usize {
+        self.keys.bytes() + self.index.bytes()
+    }
+}
+
 impl Backend {
     /// A view for a reader of the keys before `end`.
     pub(crate) fn view(&self, end: Option<&[u8]>) -> View {

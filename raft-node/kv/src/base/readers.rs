@@ -80,6 +80,9 @@ impl From<KvError> for Halt {
 /// A transaction that cannot write, with a view of the store at one revision. A store that is being closed waits until
 /// this is dropped.
 pub(crate) trait LongRead: Send {
+    /// The memory of the records that were copied for the view.
+    fn copied_bytes(&self) -> usize;
+
     /// The reply that the store would have given at that revision.
     fn txn(&self, allow: Allow<'_>) -> Result<TxnReply, Halt>;
 

@@ -14,20 +14,14 @@ use crate::commands::{Failure, Op, OpReply, Query, Range, RangeReply, Txn, TxnRe
 /// Counts the memory of a read.
 pub trait Memory: Send + 'static {
     type Error: From<Error> + Send + 'static;
+    /// Counts until it is dropped.
+    type Charge;
+
+    /// Counts the bytes that were copied for the view of a long read. An error ends the read before it begins.
+    fn charge_view(&self, bytes: usize) -> Result<Self::Charge, Self::Error>;
 
     /// Is called before the read grows to this size, and from time to time meanwhile. An error ends the read.
     fn reserve(&mut self, size: Size) -> Result<(), Self::Error>;
-}
-
-/// For a read whose sink keeps nothing, or that has only a few keys.
-pub struct Uncounted;
-
-impl Memory for Uncounted {
-    type Error = Error;
-
-    fn reserve(&mut self, _: Size) -> Result<(), Error> {
-        Ok(())
-    }
 }
 
 /// A range that is to be read.
@@ -154,6 +148,7 @@ fn read_in_turn<T, M: Memory>(
     memory: &mut M,
     is_cancelled: impl Fn() -> bool,
 ) -> Result<Option<T>, M::Error> {
+    let _charge = memory.charge_view(view.copied_bytes())?;
     let mut refusal = None;
     let mut is_covered = true;
     let outcome = read(&*view, &mut |size, work| {

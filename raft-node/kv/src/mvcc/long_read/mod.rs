@@ -169,6 +169,10 @@ impl Prepared {
 }
 
 impl LongRead for Prepared {
+    fn copied_bytes(&self) -> usize {
+        self.excerpt.copied_bytes()
+    }
+
     fn txn(&self, allow: Allow<'_>) -> Result<TxnReply, Halt> {
         txn::read(self, allow)
     }

@@ -171,3 +171,13 @@ fn a_read_reports_its_work_also_if_its_reply_stays_small() {
         assert!(matches!(outcome, Err(Halt::Abandoned)));
     }
 }
+
+#[test]
+fn a_view_reports_the_buffered_records_that_it_has_copied() {
+    let mut node = filled();
+    let copied = |node: &mut Node, keys| node.hand_over(&Txn::of(Op::Range(Range::of(keys)))).unwrap().copied_bytes();
+    let one = copied(&mut node, KeyRange::one(numbered(b'k', 0)));
+    assert!(one > 0 && copied(&mut node, KeyRange::ALL) >= usize::from(KEYS) * one);
+    node.store.flush().unwrap();
+    assert_eq!(copied(&mut node, KeyRange::ALL), 0);
+}
