@@ -91,6 +91,7 @@ impl From<Failure> for Status {
             | Failure::LeaseTooLarge
             | Failure::TooManyRenewals => Code::InvalidArgument,
             Failure::Compacted | Failure::FutureRevision | Failure::TtlTooLarge => Code::OutOfRange,
+            Failure::NoReader => Code::Unavailable,
             Failure::LeaseNotFound => Code::NotFound,
             Failure::Off | Failure::LeaseExists => Code::FailedPrecondition,
             Failure::ReplyTooLarge | Failure::TooManyLeases => Code::ResourceExhausted,

@@ -112,7 +112,7 @@ pub enum Query {
     Members,
     /// Has the store hand a transaction that cannot write to the reader with this ticket, together with a view of the
     /// present revision. The answer is `()`. Unless the reader `wants_counts`, a range with a limit counts only the keys
-    /// that it passes.
+    /// that it passes. A ticket serves once: a repeated query fails, because its revision would not be that of the view.
     View { txn: Txn, wants_counts: bool, ticket: u64 },
     /// The [`Phase`] of the switch to format 4. It is also answered while history is off.
     Upgrade,
@@ -183,6 +183,9 @@ pub enum Failure {
     TooManyRenewals,
     #[error(transparent)]
     Auth(#[from] AuthFailure),
+    /// No reader waits with the ticket of a [`Query::View`].
+    #[error("the read was interrupted: try again")]
+    NoReader,
 }
 
 /// How far a store has come with switching on history, or format 4.

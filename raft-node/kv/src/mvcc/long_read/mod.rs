@@ -134,7 +134,7 @@ impl Mvcc {
     /// See [`Query::View`](crate::commands::Query::View).
     pub(super) fn hand_over(&self, backend: &Backend, txn: Txn, wants_counts: bool, ticket: u64) -> Result<(), Stop> {
         self.check_read(&txn)?;
-        let Some(start) = self.monitor.readers().take(ticket) else { return Ok(()) };
+        let start = self.monitor.readers().take(ticket).ok_or(Failure::NoReader)?;
         let mut planner = Planner {
             mvcc: self,
             wants_counts,

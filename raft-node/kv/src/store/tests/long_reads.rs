@@ -181,3 +181,14 @@ fn a_view_reports_the_buffered_records_that_it_has_copied() {
     node.store.flush().unwrap();
     assert_eq!(copied(&mut node, KeyRange::ALL), 0);
 }
+
+#[test]
+fn a_repeated_query_for_a_view_fails() {
+    let mut node = filled();
+    let monitor = node.store.monitor();
+    let ticket = monitor.readers().enter(Box::new(drop));
+    let query = Query::View { txn: Txn::of(Op::Range(everything())), wants_counts: true, ticket: ticket.number };
+    assert_eq!(node.ask::<()>(&query), Ok(()));
+    node.put("later", 0);
+    assert_eq!(node.ask::<()>(&query), Err(Failure::NoReader));
+}
