@@ -4,13 +4,12 @@ use std::sync::Arc;
 
 use futures_util::stream::{self, StreamExt as _, TryStreamExt as _};
 use raft_core::NodeId;
-use raft_node_api::Consistency::Linearizable;
 use raft_node_etcd_proto::etcdserverpb::alarm_request::AlarmAction;
 use raft_node_etcd_proto::etcdserverpb::{self as pb, AlarmType};
 use raft_node_kv::auth::Need;
-use raft_node_kv::commands::{Alarm, KeyRange, KeyValue, Range, State, request};
+use raft_node_kv::commands::{Alarm, State, request};
 use raft_node_kv::config::Right;
-use raft_node_kv::service::{Done, Error, List, Sink};
+use raft_node_kv::service::{Done, Error};
 use tonic::Code;
 
 use super::backup;
@@ -95,26 +94,13 @@ pub(crate) async fn hash(client: Arc<Client>, _: pb::HashRequest) -> Result<pb::
     Ok(pb::HashResponse { header, hash })
 }
 
-/// The checksum of the keys that it has been given.
-#[derive(Default)]
-struct Hash(u32);
-
-impl Sink for Hash {
-    fn push(&mut self, item: KeyValue, value: &[u8]) {
-        self.0 = item.checksum_with(value, self.0);
-    }
-}
-
 /// A checksum of all keys at one revision.
 pub(crate) async fn hash_kv(client: Arc<Client>, request: pb::HashKvRequest) -> Result<pb::HashKvResponse, Status> {
-    let kv_service = client.kv_service();
-    let range = Range { revision: request.revision, ..Range::of(KeyRange::ALL) };
-    let list = List { range, wants_count: false, memory: ViewMemory::new(&client) };
-    let done = kv_service.list::<Hash, _>(client.caller.as_ref(), list, Linearizable).await?;
+    let done = client.kv_service().hash(client.caller.as_ref(), request.revision, ViewMemory::new(&client)).await?;
     Ok(pb::HashKvResponse {
         header: client.header_of(&done),
-        hash: done.value.sink.0,
-        compact_revision: kv_service.progress().compacted,
+        hash: done.value.hash,
+        compact_revision: done.value.compacted,
         hash_revision: done.value.revision,
     })
 }

@@ -83,6 +83,9 @@ pub(crate) trait LongRead: Send {
     /// The memory of the records that were copied for the view.
     fn copied_bytes(&self) -> usize;
 
+    /// The compaction mark when the view was made.
+    fn compacted(&self) -> i64;
+
     /// The reply that the store would have given at that revision.
     fn txn(&self, allow: Allow<'_>) -> Result<TxnReply, Halt>;
 

@@ -44,7 +44,7 @@ use raft_node_cluster::Miss;
 use raft_node_cluster::disk::Disk;
 use raft_node_cluster::route::{Attempts, LONGEST_PAUSE, Policy, Proposer, Repeat, Router};
 use raft_node_runtime::Raft;
-pub use reads::{List, Listed, Memory};
+pub use reads::{Hashed, List, Listed, Memory};
 use serde::de::DeserializeOwned;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout_at};

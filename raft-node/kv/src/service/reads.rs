@@ -9,7 +9,7 @@ use tokio::time::timeout_at;
 use super::{Done, Error, KvService};
 use crate::auth::Caller;
 use crate::base::readers::{Allow, Halt, LongRead, Sink, Size, Turn, Weight};
-use crate::commands::{Failure, Op, OpReply, Query, Range, RangeReply, Txn, TxnReply, request};
+use crate::commands::{Failure, KeyRange, KeyValue, Op, OpReply, Query, Range, RangeReply, Txn, TxnReply, request};
 
 /// Counts the memory of a read.
 pub trait Memory: Send + 'static {
@@ -41,6 +41,24 @@ pub struct Listed<S, M> {
     /// See [`RangeReply`].
     pub more: bool,
     pub count: u64,
+}
+
+/// The checksum of all keys at one revision.
+pub struct Hashed {
+    pub hash: u32,
+    pub revision: i64,
+    /// The compaction mark when the read began.
+    pub compacted: i64,
+}
+
+/// The checksum of the keys that it has been given.
+#[derive(Default)]
+struct Checksum(u32);
+
+impl Sink for Checksum {
+    fn push(&mut self, item: KeyValue, value: &[u8]) {
+        self.0 = item.checksum_with(value, self.0);
+    }
 }
 
 /// Reads from a view, on a thread of the pool.
@@ -86,6 +104,26 @@ impl KvService {
         };
         let Done { revision, term, value: (RangeReply { more, count, .. }, sink) } = done;
         let value = Listed { sink, memory, revision: if wanted > 0 { wanted } else { revision }, more, count };
+        Ok(Done { revision, term, value })
+    }
+
+    /// A linearizable checksum of all keys at the `wanted` revision, or at the present one if that is not positive.
+    pub async fn hash<M: Memory>(
+        &self,
+        caller: Option<&Caller>,
+        wanted: i64,
+        memory: M,
+    ) -> Result<Done<Hashed>, M::Error> {
+        // Brings this node up to date.
+        self.read(None, request::State, Consistency::Linearizable).await?;
+        let txn = Txn::of(Op::Range(Range { revision: wanted.max(0), ..Range::of(KeyRange::ALL) }));
+        let read: Read<_> = |read, allow| {
+            let (_, Checksum(hash)) = read_range::<Checksum>(read, allow)?;
+            Ok((hash, read.compacted()))
+        };
+        let (done, _) = self.read_long(caller, txn, false, memory, read).await?;
+        let Done { revision, term, value: (hash, compacted) } = done;
+        let value = Hashed { hash, revision: if wanted > 0 { wanted } else { revision }, compacted };
         Ok(Done { revision, term, value })
     }
 

@@ -173,6 +173,10 @@ impl LongRead for Prepared {
         self.excerpt.copied_bytes()
     }
 
+    fn compacted(&self) -> i64 {
+        self.compacted
+    }
+
     fn txn(&self, allow: Allow<'_>) -> Result<TxnReply, Halt> {
         txn::read(self, allow)
     }

@@ -192,3 +192,14 @@ fn a_repeated_query_for_a_view_fails() {
     node.put("later", 0);
     assert_eq!(node.ask::<()>(&query), Err(Failure::NoReader));
 }
+
+#[test]
+fn a_view_has_the_compaction_mark_of_its_own_moment() {
+    let mut node = filled();
+    let revision = node.state().revision;
+    node.write::<()>(&Command::Compact { revision }).unwrap();
+    node.put("later", 0);
+    let read = node.hand_over(&Txn::of(Op::Range(everything()))).unwrap();
+    node.write::<()>(&Command::Compact { revision: revision + 1 }).unwrap();
+    assert_eq!(read.compacted(), revision);
+}
