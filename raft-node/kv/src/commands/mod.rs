@@ -93,8 +93,10 @@ pub enum Command {
 pub enum Query {
     /// [`State`]. It is also answered while history is off.
     State,
-    /// The first [`Slice`] of a range. One that `continues` a [`Reading`] may be below the compaction mark, as long as
-    /// this node has not removed that revision.
+    /// The first [`Slice`] of a range. A client at the native port reads a longer range with one query for each slice,
+    /// and sets `continues` from the second on. Such a slice may be below the compaction mark, as long as this node has
+    /// not removed that revision, so that a compaction does not end a [`Reading`] at once. The node itself never sets
+    /// `continues`: it reads long ranges from a [`View`](Self::View).
     Slice { range: Range, continues: bool },
     /// [`TxnReply`], for a transaction that cannot write. It fails beyond [`BRIEF_WORK`].
     Txn(Txn),
