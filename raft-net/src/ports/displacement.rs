@@ -14,6 +14,8 @@ pub(super) enum State {
     /// The node has only just begun to wait for the client, as in any handshake.
     Awaited,
     Idle,
+    /// Each of its streams has been waiting for longer than the [`GRACE`]. The client may only be slow to read.
+    Behind,
 }
 
 /// A connection that may be displaced.
@@ -31,7 +33,7 @@ impl Candidate {
     pub(super) fn of(number: u64, activity: &Activity, now: Instant) -> Option<Self> {
         let silence = activity.silence(now);
         let state = if activity.is_blocked() && silence >= GRACE {
-            State::Stalled
+            if activity.is_served() { State::Behind } else { State::Stalled }
         } else if activity.is_served() {
             return None;
         } else if activity.awaits_client() {
@@ -59,14 +61,18 @@ impl Crowd {
 
 /// The position of a crowd, and the number of its connection that is displaced. They compete for so many `places`.
 ///
-/// Stalled connections go first, and then idle ones. Newcomers need a moment for their handshake, so a quarter of the
-/// places may be awaited before idle connections are spared. Each time, the largest crowd gives way.
+/// Stalled connections go first, then idle ones, then those that are behind. Newcomers need a moment for their handshake,
+/// so a quarter of the places may be awaited before the last two kinds are spared. Each time, the largest crowd gives way.
 pub(super) fn choose(crowds: &[Crowd], places: usize) -> Option<(usize, u64)> {
     let count = |state| crowds.iter().map(|crowd| crowd.in_state(state).count()).sum::<usize>();
     let state = if count(State::Stalled) > 0 {
         State::Stalled
-    } else if count(State::Idle) > 0 && count(State::Awaited) <= places / 4 {
+    } else if count(State::Awaited) > places / 4 {
+        State::Awaited
+    } else if count(State::Idle) > 0 {
         State::Idle
+    } else if count(State::Behind) > 0 {
+        State::Behind
     } else {
         State::Awaited
     };
@@ -83,7 +89,7 @@ pub(super) fn choose(crowds: &[Crowd], places: usize) -> Option<(usize, u64)> {
 
 #[cfg(test)]
 mod tests {
-    use super::State::{Awaited, Idle, Stalled};
+    use super::State::{Awaited, Behind, Idle, Stalled};
     use super::*;
 
     /// Each connection has been silent for longer than the next.
@@ -99,6 +105,8 @@ mod tests {
             (&[Idle, Idle, Idle, Awaited], Some(1)),
             (&[Idle, Idle, Idle, Idle], Some(2)),
             (&[Idle, Idle, Awaited, Awaited], Some(2)),
+            (&[Behind, Idle], Some(1)),
+            (&[Awaited, Behind], Some(1)),
             (&[Awaited], Some(0)),
             (&[], None),
         ] {
@@ -125,7 +133,7 @@ mod tests {
         let _unread = activity.awaiting();
         assert_eq!(state(GRACE), None);
         let _held_back = activity.held_back();
-        assert_eq!(state(GRACE), Some(Stalled));
+        assert_eq!(state(GRACE), Some(Behind));
         let _quiet_stream = activity.serving();
         assert_eq!(state(GRACE), None);
     }

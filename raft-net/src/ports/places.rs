@@ -13,6 +13,9 @@ use super::displacement::{self, Candidate, Crowd};
 
 /// How long a client may take for a handshake or a header, and how long it may pause within a request or an answer.
 pub const CLIENT_TIMEOUT: Duration = Duration::from_secs(30);
+/// The client of a stream may pause so many times longer. TCP and HTTP/2 report a slow reader's progress only in large
+/// steps, which can be minutes apart.
+const STREAM_TIMEOUT_FACTOR: u32 = 10;
 /// So many connections from the address of a peer are displaced last.
 const FOR_A_PEER: usize = 8;
 
@@ -243,11 +246,18 @@ impl Place {
         loop {
             let waited =
                 if self.activity.is_blocked() { self.activity.silence(Instant::now()) } else { Duration::ZERO };
-            if waited >= self.places.timeout {
+            let left = self.timeout().saturating_sub(waited);
+            if left.is_zero() {
                 return;
             }
-            tokio::time::sleep(self.places.timeout.saturating_sub(waited)).await;
+            // The stream may end meanwhile.
+            tokio::time::sleep(left.min(self.places.timeout)).await;
         }
+    }
+
+    fn timeout(&self) -> Duration {
+        let factor = if self.activity.is_served() { STREAM_TIMEOUT_FACTOR } else { 1 };
+        self.places.timeout.saturating_mul(factor)
     }
 }
 
@@ -311,6 +321,17 @@ mod tests {
         busy.truncate(3);
         let over_tcp = places.admit_with(client("b"), true).await.unwrap();
         displace(&places, client("c"), true, over_tcp).await;
+    }
+
+    #[tokio::test]
+    async fn the_reader_of_a_stream_gets_more_time_but_not_for_ever() {
+        let limit = Duration::from_millis(10);
+        let place = Places::new(1, limit).admit(client("a")).await.unwrap();
+        place.activity().set_unfinished(false);
+        let began = Instant::now();
+        let _marks = [place.activity().serving(), place.activity().held_back(), place.activity().awaiting()];
+        assert_eq!(place.evicted().await, Eviction::TimedOut);
+        assert!(began.elapsed() > 9 * limit);
     }
 
     #[tokio::test]

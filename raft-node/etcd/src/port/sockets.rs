@@ -20,6 +20,10 @@ use tokio::net::{TcpListener, TcpSocket, TcpStream, UnixListener, UnixStream};
 pub(crate) const BACKLOG: u32 = 4096;
 /// A connection that is silent for so long is probed.
 const KEEP_ALIVE: Duration = Duration::from_mins(1);
+/// Most bytes that wait in the kernel to be sent. Without this limit, Linux takes more only after a third of a buffer of
+/// megabytes has drained, so a slow reader seems not to read at all. Bytes in flight do not count.
+#[cfg(target_os = "linux")]
+const KERNEL_QUEUE_BYTES: u32 = 128 << 10;
 /// The first byte of a TLS handshake. No request of HTTP begins with it.
 const TLS_HANDSHAKE: u8 = 0x16;
 
@@ -219,6 +223,8 @@ impl Accepted {
         // A connection that is gone already fails when it is read.
         let _ = stream.set_nodelay(true);
         let _ = SockRef::from(&stream).set_tcp_keepalive(&TcpKeepalive::new().with_time(KEEP_ALIVE));
+        #[cfg(target_os = "linux")]
+        let _ = SockRef::from(&stream).set_tcp_notsent_lowat(KERNEL_QUEUE_BYTES);
         let dialled = stream.local_addr().ok()?.ip();
         let urls = || self.urls.iter().filter(|url| fit(url, dialled).is_some());
         let mut has_tls = urls().any(|url| url.has_tls);

@@ -98,3 +98,23 @@ async fn a_unix_socket_replaces_only_one_at_which_nobody_listens() {
     }
     assert_eq!(why_not(&dir.path().join("x".repeat(200))), Some(io::ErrorKind::InvalidInput));
 }
+
+#[cfg(target_os = "linux")]
+#[tokio::test]
+async fn the_kernel_queues_little_for_a_client_that_does_not_read() {
+    use futures_util::FutureExt as _;
+    use tokio::io::AsyncWriteExt as _;
+
+    let reserved = reserve(&urls("http://127.0.0.1:0")).unwrap();
+    let listener = reserved[0].listen().unwrap();
+    let client = TcpSocket::new_v4().unwrap();
+    client.set_recv_buffer_size(64 << 10).unwrap();
+    let _client = client.connect(reserved[0].address().tcp().unwrap()).await.unwrap();
+    let mut stream = listener.accept().await.unwrap().open().await.unwrap().stream;
+    let bytes = vec![0; 1 << 20];
+    let mut taken = stream.write(&bytes).await.unwrap();
+    while let Some(written) = stream.write(&bytes).now_or_never() {
+        taken += written.unwrap();
+    }
+    assert!(taken < 512 << 10, "{taken}");
+}
