@@ -8,8 +8,8 @@ use std::time::{Duration, Instant};
 /// So many bytes count as progress. A client cannot keep its place by sending or reading a byte now and then.
 const PROGRESS_BYTES: usize = 4 << 10;
 
-/// What a port reports of one connection. A connection that has no [`Mark`] and is not in the middle of a handshake or
-/// a header is idle.
+/// What a port reports of one connection. A connection is idle if it is neither served nor awaited, and not in the middle
+/// of a handshake or a header.
 #[derive(Debug)]
 pub struct Activity {
     opened: Instant,
@@ -19,7 +19,7 @@ pub struct Activity {
     bytes: AtomicUsize,
     is_unfinished: AtomicBool,
     /// The number of marks of each [`Kind`].
-    marks: [AtomicUsize; 3],
+    marks: [AtomicUsize; 4],
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -27,6 +27,7 @@ enum Kind {
     Serving,
     HeldBack,
     Awaiting,
+    Open,
 }
 
 /// A part of a connection's [`Activity`], which lasts until this is dropped.
@@ -49,9 +50,14 @@ impl Activity {
         })
     }
 
-    /// Marks a request that the node is carrying out, or an open stream. It keeps its connection open, however quiet.
+    /// Marks a request that the node is carrying out, or a stream that has work. It keeps its connection open, however quiet.
     pub fn serving(self: &Arc<Self>) -> Mark {
         self.mark(Kind::Serving)
+    }
+
+    /// Marks a stream that is merely open. Its connection may still be displaced as an idle one.
+    pub fn open_stream(self: &Arc<Self>) -> Mark {
+        self.mark(Kind::Open)
     }
 
     /// Marks that one of the [served](Self::serving) streams cannot go on before its client reads. Such a stream does not

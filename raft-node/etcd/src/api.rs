@@ -25,6 +25,7 @@ use tokio::sync::{Semaphore, watch};
 use super::base::budget::{Budget, Charge};
 use super::base::errors::Status;
 use super::base::passwords::Passwords;
+use super::base::streams::Lasting;
 use super::hub::{Hub, Subscription};
 use super::metrics::Metrics;
 
@@ -125,6 +126,7 @@ pub(super) struct Client {
     pub(super) has_grpc: bool,
     pub(super) buffered: Arc<Budget>,
     pub(super) activity: Arc<Activity>,
+    pub(super) lasting: Arc<Lasting>,
     /// Counts the calls of its connection that wait for the client: to send a request, or to take a response.
     pub(super) awaited: Arc<Budget>,
 }

@@ -24,6 +24,7 @@ use tonic::Code;
 
 use super::api::{Client, Messages};
 use super::base::errors::Status;
+use super::base::streams::Protection;
 use super::base::{VERSION, token};
 use super::metrics::grpc::UNARY;
 use super::rpc::body::RequestBody;
@@ -133,9 +134,9 @@ const ROUTES: &[Route] = routes! {
     "/etcdserverpb.Auth/RoleDelete" ["auth/role/delete"] Administer Root write auth::delete_role;
     "/etcdserverpb.Auth/RoleGrantPermission" ["auth/role/grant"] Administer Root write auth::grant_permission;
     "/etcdserverpb.Auth/RoleRevokePermission" ["auth/role/revoke"] Administer Root write auth::revoke_permission;
-    "/v3lockpb.Lock/Lock" ["lock/lock"] Write User write lock::lock;
+    "/v3lockpb.Lock/Lock" ["lock/lock"] Write User wait lock::lock;
     "/v3lockpb.Lock/Unlock" ["lock/unlock"] Write User write lock::unlock;
-    "/v3electionpb.Election/Campaign" ["election/campaign"] Write User write lock::campaign;
+    "/v3electionpb.Election/Campaign" ["election/campaign"] Write User wait lock::campaign;
     "/v3electionpb.Election/Proclaim" ["election/proclaim"] Write User write lock::proclaim;
     "/v3electionpb.Election/Leader" ["election/leader"] Read User read lock::leader;
     "/v3electionpb.Election/Observe" ["election/observe"] Read User stream lock::observe;
@@ -212,6 +213,21 @@ where
     call.response(reply).await.map_err(refusal)
 }
 
+/// For a write that may wait without an end.
+async fn wait<Q: Message, R: Reply, F>(
+    mut call: Call,
+    body: RequestBody,
+    handler: fn(Arc<Client>, Q) -> F,
+) -> Result<Response, Status>
+where
+    F: Future<Output = Result<R, Status>>,
+{
+    let (request, _charge) = call.request(body).await?;
+    call.lasting = Some(call.client.lasting.admit()?);
+    let reply = call.carry_out(request, handler).await?;
+    call.response(reply).await.map_err(Unsent::after_write)
+}
+
 /// For a request with a password. Why that cannot be decoded is not told, since the reason may quote it.
 async fn secret<Q: Message, R: Reply, F>(
     mut call: Call,
@@ -239,18 +255,28 @@ async fn stream<Q: Message, R: Message>(
     body: RequestBody,
     handler: fn(Arc<Client>, Q) -> Messages<R>,
 ) -> Result<Response, Status> {
-    let messages = handler(call.client.clone(), call.request(body).await?.0);
+    let request = call.request(body).await?.0;
+    match call.need {
+        // Otherwise anybody could take all places of the port.
+        None => call.stage.get_mut().open(&call.client)?,
+        // Backups are few, and they end.
+        Some(Need::Root) => {}
+        Some(_) => call.lasting = Some(call.client.lasting.admit()?),
+    }
+    let messages = handler(call.client.clone(), request);
     Ok(Arc::new(call).responses(messages))
 }
 
 async fn both_streams<Q: Message, R: Message>(
     mut call: Call,
     body: RequestBody,
-    handler: fn(Arc<Client>, Messages<Q>) -> Messages<R>,
+    handler: fn(Arc<Client>, Messages<Q>, Protection) -> Messages<R>,
 ) -> Result<Response, Status> {
     call.wait_for_turn().await?;
+    let protection = Protection::new(call.client.activity.clone());
+    call.protection = Some(protection.clone());
     let call = Arc::new(call);
-    let messages = handler(call.client.clone(), call.clone().requests(body));
+    let messages = handler(call.client.clone(), call.clone().requests(body), protection);
     Ok(call.responses(messages))
 }
 
@@ -299,6 +325,8 @@ pub(super) async fn respond(client: Arc<Client>, request: Request<RequestBody>) 
             needs_leader,
             need: None,
             stage: stage.into(),
+            protection: None,
+            lasting: None,
             // Logins wait within limits of their own, under which one address cannot hold up another.
             takes_turns: route.grpc != AUTHENTICATE,
             turn: None,

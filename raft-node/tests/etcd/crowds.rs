@@ -5,17 +5,19 @@ use std::net::SocketAddr;
 use std::process::Command;
 
 use bytes::Bytes;
-use futures_util::stream;
-use http_body_util::StreamBody;
+use futures_util::stream::{self, StreamExt as _};
+use http_body_util::{BodyExt as _, StreamBody};
 use hyper::body::Frame;
 use hyper_util::rt::{TokioExecutor, TokioIo};
+use raft_node_etcd_proto::etcdserverpb::watch_request::RequestUnion;
+use raft_node_etcd_proto::etcdserverpb::{WatchCancelRequest, WatchCreateRequest};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 use tonic::transport::Endpoint;
 use xtask_cluster::free_tcp_address;
 
-use crate::client::{Api, Http, watch_all};
+use crate::client::{Api, Http, framed, watch_all};
 use crate::cluster::{Nodes, PATIENCE, eventually};
 
 const VERSION: &str = "GET /version HTTP/1.1\r\nhost: a\r\n\r\n";
@@ -82,6 +84,59 @@ async fn health_fails_while_every_connection_has_a_stream() {
     drop(watches);
     eventually("health passes", async || says("ready").await).await;
     assert!(is_served(&mut send(nodes.address(1), "").await).await);
+}
+
+#[tokio::test]
+async fn a_stream_without_work_does_not_keep_its_place() {
+    let nodes = Nodes::start_with(1, "max_connections = 1\n").await;
+    let gets_in = async || is_served(&mut send(nodes.address(1), "").await).await.then_some(());
+    let empty_range = WatchCreateRequest { key: "b".into(), range_end: "a".into(), ..WatchCreateRequest::default() };
+    let api = nodes.api(1);
+    let mut watches = api.watch(watch_all(0)).await;
+    watches.send(RequestUnion::CancelRequest(WatchCancelRequest { watch_id: 0 }));
+    watches.send(RequestUnion::CreateRequest(empty_range));
+    assert!(watches.next().await.canceled && watches.next().await.canceled);
+    eventually("a watch without a watcher is displaced", gets_in).await;
+    drop((api, watches));
+
+    for path in ["/grpc.health.v1.Health/Watch", "/etcdserverpb.Lease/LeaseKeepAlive"] {
+        let stream = TokioIo::new(TcpStream::connect(nodes.address(1)).await.unwrap());
+        let (mut sender, connection) =
+            hyper::client::conn::http2::handshake(TokioExecutor::new(), stream).await.unwrap();
+        tokio::spawn(connection);
+        let request = hyper::Request::post(format!("http://a{path}")).header("content-type", "application/grpc");
+        // The client of keep-alives leaves its half open.
+        let rest = stream::pending().take(usize::from(path.ends_with("KeepAlive")));
+        let frames = stream::iter([Ok::<_, Infallible>(Frame::data(Bytes::from(framed(&[]))))]).chain(rest);
+        let mut response = sender.send_request(request.body(StreamBody::new(frames)).unwrap()).await.unwrap();
+        assert!(response.body_mut().frame().await.unwrap().unwrap().is_data());
+        eventually(path, gets_in).await;
+    }
+}
+
+#[tokio::test]
+async fn leaked_watches_leave_a_place_for_probes_and_requests() {
+    let nodes = Nodes::start_with(1, "max_connections = 16\n").await;
+    let address = nodes.address(1);
+    let mut leaked = Vec::new();
+    for _ in 0..15 {
+        let api = nodes.api(1);
+        let watches = api.watch(watch_all(0)).await;
+        leaked.push((api, watches));
+    }
+    let watch = async || Http::send(address, "POST /v3/watch", r#"{"create_request":{"key":"YQ=="}}"#).await;
+    assert!(watch().await.text().await.contains("too many connections have a watch"));
+    assert_eq!(Http::send(address, "GET /livez", "").await.status, 200);
+    let health = async || Http::send(address, "GET /health", "").await.status;
+    eventually("health fails", async || (health().await == 503).then_some(())).await;
+    let mut second = leaked[0].0.watch(watch_all(0)).await;
+    nodes.api(1).put("a", "1").await.unwrap();
+    assert_eq!(second.next().await.events.len(), 1);
+    for (_, watches) in &mut leaked {
+        assert_eq!(watches.next().await.events.len(), 1);
+    }
+    leaked.pop();
+    eventually("a watch is taken again", async || watch().await.line().await.filter(|it| it.contains("created"))).await;
 }
 
 /// All cases share one wait for the time limit.

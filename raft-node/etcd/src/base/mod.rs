@@ -9,6 +9,7 @@ pub mod url;
 
 pub(crate) mod convert;
 pub(crate) mod passwords;
+pub(crate) mod streams;
 
 /// The version of etcd whose behaviour clients may count on. They read it as three numbers.
 pub const VERSION: &str = "3.6.0";

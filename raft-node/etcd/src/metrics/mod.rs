@@ -21,6 +21,7 @@ use tonic::Code;
 use self::grpc::{CODES, GrpcMetrics};
 use self::server::ServerMetrics;
 use crate::base::budget::Budget;
+use crate::base::streams::lasting_budget;
 
 type Labels<const N: usize> = [(&'static str, &'static str); N];
 
@@ -29,6 +30,8 @@ pub struct Metrics {
     requests: Family<Labels<2>, Counter>,
     seconds: Family<Labels<1>, Histogram, fn() -> Histogram>,
     pub(crate) places: Arc<Places>,
+    /// Counts the connections that have a watcher, or wait for a lock.
+    pub(crate) lasting: Arc<Budget>,
     /// Counts the requests and streams in progress.
     pub(crate) calls: Arc<Budget>,
     pub(crate) evicted_connections: Counter,
@@ -48,6 +51,7 @@ impl Metrics {
         Metrics {
             requests: Family::default(),
             seconds: Family::new_with_constructor(|| Histogram::new(exponential_buckets(0.000_25, 2.0, 16))),
+            lasting: lasting_budget(places.limit()),
             places,
             calls,
             evicted_connections: Counter::default(),
@@ -82,6 +86,10 @@ impl Metrics {
     pub fn obstacle(&self) -> Option<String> {
         if self.places.refuses_all() {
             return Some(format!("all {} connections have a call in progress", self.places.limit()));
+        }
+        let lasting = self.lasting.limit();
+        if self.lasting.used() >= lasting {
+            return Some(format!("{lasting} connections have a watch or wait for a lock, which is the limit"));
         }
         let limit = self.calls.limit();
         (self.calls.used() >= limit).then(|| format!("{limit} calls are in progress, which is the limit"))

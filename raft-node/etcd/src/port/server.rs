@@ -28,6 +28,7 @@ use super::{availability, connection, farewell};
 use crate::api::{Api, Client, Node, Token};
 use crate::base::budget::Budget;
 use crate::base::passwords::Passwords;
+use crate::base::streams::Lasting;
 use crate::base::url::{self, SocketUrl};
 use crate::hub::Hub;
 use crate::metrics::Metrics;
@@ -344,6 +345,7 @@ impl Listener {
                 has_grpc: false,
                 buffered,
                 activity: place.activity().clone(),
+                lasting: Lasting::new(metrics.lasting.clone()),
                 awaited: self.awaited.part(MAX_CALLS),
             };
             tokio::spawn(async move {

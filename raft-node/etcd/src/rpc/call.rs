@@ -29,6 +29,7 @@ use crate::api::{Client, Messages, SMALL_BYTES};
 use crate::base::blocking;
 use crate::base::budget::Charge;
 use crate::base::errors::Status;
+use crate::base::streams::Protection;
 use crate::metrics::grpc::Started;
 
 /// Most bytes of a request in a stream. These are all short, and there may be many streams.
@@ -49,6 +50,10 @@ pub(crate) struct Call {
     pub(crate) need: Option<Need>,
     /// Only the requests and the responses of a stream share it, and take the lock.
     pub(crate) stage: Mutex<Stage>,
+    /// For a stream of requests, whose handler knows when it has work.
+    pub(crate) protection: Option<Protection>,
+    /// For a call without an end, which protects its connection as long as it lasts.
+    pub(crate) lasting: Option<Arc<Charge>>,
     /// See [`wait_for_turn`](Self::wait_for_turn).
     pub(crate) takes_turns: bool,
     pub(crate) turn: Option<OwnedSemaphorePermit>,
@@ -87,7 +92,7 @@ impl Requests {
         loop {
             if let Some(request) = self.reader.take()? {
                 if let Some(call) = self.call.take() {
-                    call.stage.lock().begin(&call.client)?;
+                    call.stage.lock().open(&call.client)?;
                 }
                 self.work += request.length();
                 let decoded = blocking::run(request.is_slow(), move || request.decode()).await??;
@@ -235,6 +240,11 @@ impl Call {
         }
     }
 
+    /// Whether this call keeps its connection from being displaced.
+    fn is_serving(&self) -> bool {
+        self.protection.as_ref().map_or_else(|| self.stage.lock().is_serving(), Protection::is_set)
+    }
+
     /// Reports the stream as held back from each of its `frames` until the next one is asked for.
     fn marking_held_back<S: Stream>(self: Arc<Self>, frames: S) -> impl Stream<Item = S::Item> {
         let mut frames = Box::pin(frames);
@@ -242,7 +252,7 @@ impl Call {
         stream::poll_fn(move |context| {
             held_back.take();
             let next = frames.poll_next_unpin(context);
-            if next.is_ready() && self.stage.lock().has_begun() {
+            if next.is_ready() && self.is_serving() {
                 held_back = Some(self.client.activity.held_back());
             }
             next

@@ -10,6 +10,7 @@ use raft_node_kv::service::Error;
 
 use crate::api::{Client, Messages};
 use crate::base::errors::Status;
+use crate::base::streams::Protection;
 
 /// Most keep-alives of a stream that go into one request to the leader.
 const RENEWED_AT_ONCE: usize = 1024;
@@ -35,17 +36,21 @@ pub(crate) async fn revoke(
 pub(crate) fn keep_alive(
     client: Arc<Client>,
     requests: Messages<pb::LeaseKeepAliveRequest>,
+    protection: Protection,
 ) -> Messages<pb::LeaseKeepAliveResponse> {
     let batches = requests.map_ok(|request| request.id).try_ready_chunks(RENEWED_AT_ONCE);
     let answer = move |batch: Result<Vec<i64>, TryReadyChunksError<i64, Status>>| {
         let client = client.clone();
+        let protection = protection.clone();
         let (leases, failure) = match batch {
             Ok(leases) => (leases, None),
             Err(TryReadyChunksError(leases, failure)) => (leases, Some(failure)),
         };
         async move {
-            let responses = if leases.is_empty() { Vec::new() } else { renew(client, leases).await? };
-            Ok::<_, Status>(stream::iter(responses.into_iter().map(Ok).chain(failure.map(Err))))
+            protection.set(true);
+            let responses = if leases.is_empty() { Ok(Vec::new()) } else { renew(client, leases).await };
+            protection.set(false);
+            Ok::<_, Status>(stream::iter(responses?.into_iter().map(Ok).chain(failure.map(Err))))
         }
     };
     batches.then(answer).try_flatten().boxed()

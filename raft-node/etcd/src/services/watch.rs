@@ -24,6 +24,7 @@ use crate::api::{Client, Messages};
 use crate::base::budget::Charge;
 use crate::base::convert::key_value;
 use crate::base::errors::Status;
+use crate::base::streams::Protection;
 use crate::hub::{Delivery, Mark, Subscription, Token};
 
 /// Stands for no watcher, or for all of a stream.
@@ -43,12 +44,15 @@ struct Watcher {
     wants_progress: bool,
     /// It has had no events since the last notification was due.
     is_quiet: bool,
+    _lasting: Arc<Charge>,
 }
 
 struct Watch {
     client: Arc<Client>,
     /// `None` once the client has closed its half. The watchers go on.
     requests: Option<Messages<WatchRequest>>,
+    /// Set while there is a watcher, or a request in progress.
+    protection: Protection,
     subscription: Subscription,
     watchers: HashMap<Token, Watcher>,
     tokens: HashMap<i64, Token>,
@@ -66,13 +70,18 @@ struct Watch {
     is_marked: bool,
 }
 
-pub(crate) fn watch(client: Arc<Client>, requests: Messages<WatchRequest>) -> Messages<WatchResponse> {
+pub(crate) fn watch(
+    client: Arc<Client>,
+    requests: Messages<WatchRequest>,
+    protection: Protection,
+) -> Messages<WatchResponse> {
     let interval = client.api.progress_interval;
     let watch = Watch {
         subscription: client.subscription(),
         auth: client.kv_service().store().auth_changes(),
         client,
         requests: Some(requests),
+        protection,
         watchers: HashMap::new(),
         tokens: HashMap::new(),
         next_id: 0,
@@ -96,6 +105,7 @@ fn cancel_reason(failure: AuthFailure) -> String {
 impl Watch {
     async fn next(&mut self) -> Result<WatchResponse, Status> {
         loop {
+            self.protection.set(!self.watchers.is_empty());
             if let Some(response) = self.ready.pop_front() {
                 self.charge.take_if(|_| self.ready.is_empty());
                 return Ok(response);
@@ -135,6 +145,7 @@ impl Watch {
     }
 
     async fn handle(&mut self, request: WatchRequest) -> Result<(), Status> {
+        self.protection.set(true);
         match request.request_union {
             Some(RequestUnion::CreateRequest(request)) => self.create(request).await?,
             Some(RequestUnion::CancelRequest(request)) => {
@@ -205,6 +216,8 @@ impl Watch {
             self.send_compacted(id);
             return Ok(());
         };
+        // This fails only on a stream without watchers.
+        let lasting = self.client.lasting.admit()?;
         let wants = [FilterType::Noput, FilterType::Nodelete].map(|filter| !request.filters.contains(&filter.into()));
         let WatchCreateRequest {
             prev_kv: with_previous,
@@ -212,8 +225,19 @@ impl Watch {
             progress_notify: wants_progress,
             ..
         } = request;
-        self.watchers
-            .insert(token, Watcher { id, need, with_previous, wants, takes_fragments, wants_progress, is_quiet: true });
+        self.watchers.insert(
+            token,
+            Watcher {
+                id,
+                need,
+                with_previous,
+                wants,
+                takes_fragments,
+                wants_progress,
+                is_quiet: true,
+                _lasting: lasting,
+            },
+        );
         self.tokens.insert(id, token);
         Ok(())
     }

@@ -18,6 +18,11 @@ pub(crate) enum Stage {
         _charge: Charge,
         _serving: Mark,
     },
+    /// A stream that does not keep its connection merely by being open.
+    Open {
+        _charge: Charge,
+        _open: Mark,
+    },
 }
 
 impl Stage {
@@ -27,7 +32,7 @@ impl Stage {
         has_room.then(|| Stage::Awaited { _charge: client.awaited.force(1) })
     }
 
-    pub(crate) fn has_begun(&self) -> bool {
+    pub(crate) fn is_serving(&self) -> bool {
         matches!(self, Stage::InProgress { .. })
     }
 
@@ -35,6 +40,15 @@ impl Stage {
     pub(crate) fn begin(&mut self, client: &Client) -> Result<(), Error> {
         let charge = client.api.metrics.calls.charge(1).ok_or(Error::Busy)?;
         *self = Stage::InProgress { _charge: charge, _serving: client.activity.serving() };
+        Ok(())
+    }
+
+    /// Counts the call as an [open](Stage::Open) stream.
+    pub(crate) fn open(&mut self, client: &Client) -> Result<(), Error> {
+        // A call that is in progress has its charge already, which is released below.
+        let calls = &client.api.metrics.calls;
+        let charge = if self.is_serving() { calls.force(1) } else { calls.charge(1).ok_or(Error::Busy)? };
+        *self = Stage::Open { _charge: charge, _open: client.activity.open_stream() };
         Ok(())
     }
 }
