@@ -333,3 +333,10 @@ fn a_quota_counts_where_it_is_given_and_a_warning_says_so() {
         assert_eq!(said.map(|said| warning.is_some_and(|it| said.contains(it))), warning.map(|_| true), "{said:?}");
     }
 }
+
+#[test]
+fn security_events_are_logged_at_every_level() {
+    for (flag, level) in [("warn", "warn,audit=info"), ("error", "error,audit=info"), ("fatal", "error,audit=info")] {
+        assert_eq!(parse(&format!("--log-level {flag}"), "").unwrap().config.log.level, level);
+    }
+}

@@ -361,8 +361,9 @@ fn node_file(
     let level = match &*given.text("log-level").to_ascii_lowercase() {
         "debug" => "info,raft_node=debug,raft_net=debug",
         "info" => "info",
-        "warn" => "warn",
-        "error" | "dpanic" | "panic" | "fatal" => "error",
+        // etcd has no flag that would bring the security events back.
+        "warn" => "warn,audit=info",
+        "error" | "dpanic" | "panic" | "fatal" => "error,audit=info",
         _ => return Err(given.invalid("log-level", "must be debug, info, warn, error, panic or fatal")),
     };
     let format = match given.text("log-format") {
