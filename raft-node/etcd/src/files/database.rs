@@ -92,6 +92,11 @@ impl<R: Read + Seek> Database<R> {
         self.index.key_count()
     }
 
+    /// The size of the current keys and their values.
+    pub fn data_bytes(&self) -> u64 {
+        self.index.data_bytes()
+    }
+
     pub fn revision(&self) -> i64 {
         self.rest.revision
     }

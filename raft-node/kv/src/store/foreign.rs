@@ -82,6 +82,11 @@ impl Index {
         self.keys.len()
     }
 
+    /// The size of the keys and their values.
+    pub fn data_bytes(&self) -> u64 {
+        self.keys.iter().map(|(name, key)| name.len() as u64 + u64::from(key.length)).sum()
+    }
+
     pub fn last_revision(&self) -> i64 {
         self.last_revision
     }

@@ -5,6 +5,7 @@ use std::path::Path;
 use anyhow::{Context as _, Result, anyhow, ensure};
 use raft_node::config::NodeConfig;
 use raft_node::config::drop_in::DropIn;
+use raft_node_cluster::monitoring::text::size;
 use raft_node_etcd::files::{Database, Directory, Error, FOLDER, Inspection, WAL};
 
 use super::data_dir::{self, DataDir};
@@ -20,6 +21,8 @@ pub(crate) struct Report {
     pub(crate) warnings: Vec<String>,
     /// What the start would do, and with which data.
     pub(crate) notes: Vec<String>,
+    /// The size of the keys and values in the largest database that was read.
+    data_bytes: u64,
 }
 
 impl Report {
@@ -32,18 +35,34 @@ impl Report {
         let unusable = || format!("the snapshot {} cannot be converted", file.display());
         if let Some(database) = self.take(Database::of_snapshot(file).with_context(unusable)) {
             self.notes.push(format!("The snapshot has {}.", contents(&database)));
+            self.data_bytes = self.data_bytes.max(database.data_bytes());
         }
+    }
+
+    /// Warns if the data that were read come near the `quota`. The store compresses them and adds records of its own, so
+    /// its size is not known before the conversion.
+    pub(crate) fn check_quota(&mut self, quota: Option<u64>) {
+        let Some(quota) = quota.filter(|quota| self.data_bytes >= quota / 4 * 3) else { return };
+        let when = if self.data_bytes >= quota { "at once" } else { "soon" };
+        self.warnings.push(format!(
+            "the keys and values have {}, and the quota is {}: unless they compress well, puts would be refused {when} \
+             after the move. Raise --quota-backend-bytes",
+            size(self.data_bytes),
+            size(quota)
+        ));
     }
 
     /// Checks the certificates and the data directory. `wal_dir` is where etcd has its log, if that is elsewhere.
     /// `has_snapshot`: a snapshot is checked too, and may take the place of the directory.
     pub(crate) fn check_start(&mut self, config: &NodeConfig, wal_dir: Option<&Path>, has_snapshot: bool) {
         let Some(drop_in) = &config.drop_in else { return };
-        if let Some(for_peers) = self.take(Certificates::load(config, None))
-            && !for_peers.current().borrow().names_own_host()
-        {
-            let address = &drop_in.address;
-            self.warnings.push(format!("peers will refuse this member: its certificate lacks the host of {address}"));
+        if let Some(for_peers) = self.take(Certificates::load(config, None)) {
+            self.warnings.extend(for_peers.warnings());
+            if !for_peers.current().borrow().names_own_host() {
+                let address = &drop_in.address;
+                self.warnings
+                    .push(format!("peers will refuse this member: its certificate lacks the host of {address}"));
+            }
         }
         let warnings = self.take(services::check(config));
         self.warnings.extend(warnings.unwrap_or_default());
@@ -123,6 +142,7 @@ impl Report {
         // The database of an etcd that runs changes while it is read.
         if !(is_running && has_snapshot) {
             let database = self.take(read(directory, is_running).with_context(unusable));
+            self.data_bytes = self.data_bytes.max(database.as_ref().map_or(0, Database::data_bytes));
             let found =
                 database.map(|it| format!("A start would convert {}, with {}.", folder.display(), contents(&it)));
             self.notes.extend(found);

@@ -50,3 +50,44 @@ async fn a_check_of_one_of_several_members_asks_for_a_snapshot_and_a_secret() {
     let checked = one.command(&folder, "--check=saved").output().unwrap();
     assert!(checked.status.success(), "{checked:?}");
 }
+
+#[test]
+fn a_check_names_a_log_that_cannot_be_written_and_addresses_of_other_hosts() {
+    let (folder, [member]) = (Folder::new(), members());
+    for output in ["missing/etcd.log", "."] {
+        let flags = member.flags(&format!("--log-outputs {output}"));
+        folder.says(&format!("etcd --check {flags}"), 1, &format!("cannot write the log to {output}"));
+    }
+    // This address is reserved for documentation, so no host has it.
+    for (flag, whom) in [("client", "clients"), ("peer", "peers"), ("metrics", "metrics")] {
+        let flags = member.flags(&format!("--listen-{flag}-urls http://192.0.2.1:2390"));
+        folder.says(&format!("etcd --check {flags}"), 1, &format!("cannot listen for {whom} at 192.0.2.1:2390"));
+    }
+}
+
+#[tokio::test]
+async fn a_check_compares_the_data_with_the_quota() {
+    let (folder, [member]) = (Folder::new(), members());
+    let etcd = member.serve_etcd(&folder, "").await;
+    for key in 0..11 {
+        member.ctl(&folder, &format!("put {key} {}", "v".repeat(100_000))).await;
+    }
+    terminate(etcd).await;
+    let check = |quota: u64| format!("etcd --check {}", member.flags(&format!("--quota-backend-bytes {quota}")));
+    folder.says(&check(1 << 20), 0, "puts would be refused at once");
+    assert!(!folder.says(&check(8 << 20), 0, "with 11 keys").contains("after the move"));
+}
+
+#[test]
+fn a_check_warns_of_the_dates_of_the_peers_certificate() {
+    let (folder, [member]) = (Folder::new(), members());
+    folder.says("cert ca --cluster test --out ca --days 5", 0, "");
+    folder.says("cert node --ca ca --id 1 --out ca --days 5", 0, "");
+    let url = member.url().replace("http:", "https:");
+    let flags = member.flags(
+        "--peer-cert-file ca/node-1.pem --peer-key-file ca/node-1.key --peer-trusted-ca-file ca/ca.pem \
+         --peer-client-cert-auth",
+    );
+    let said = folder.run(&format!("etcd --check {}", flags.replace(&member.url(), &url))).1;
+    assert!(said.matches("expires soon").count() == 2 && said.contains("the authority of"), "{said}");
+}
