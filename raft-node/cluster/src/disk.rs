@@ -28,6 +28,8 @@ pub enum UsedUp {
 /// A limit that the settings put on the size of the state, and that size, in bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Quota {
+    /// What an operator is told when the quota is reached, after the cause.
+    pub advice: &'static str,
     pub limit: u64,
     pub used: u64,
 }

@@ -13,6 +13,8 @@ use super::miss::{Miss, judge};
 /// Counters of a node with the key-value store: the number of its keys, once they are counted, and its size.
 pub const STORE_KEYS: &str = "store.keys";
 pub const STORE_BYTES: &str = "store.size_bytes";
+/// A counter of a node whose store has a quota.
+pub const STORE_QUOTA: &str = "store.quota_bytes";
 /// Every version that compares its entries with those of its peers has this counter.
 pub const DIGEST_INDEX: &str = "digest.index";
 /// Followed by the id of a peer with another history. The value is the index at which that was found.

@@ -122,3 +122,19 @@ async fn a_node_with_history_leaves_its_store_alone_while_no_client_asks() {
     })
     .await;
 }
+
+#[tokio::test]
+async fn a_node_can_stop_at_the_quota() {
+    let nodes = Nodes::start_with(3, "[storage]\nquota_bytes = \"1MiB\"").await;
+    let api = nodes.api(1);
+    let mut value = vec![0; 500_000];
+    rand::fill(&mut value[..]);
+    eventually("all three are not ready", async || {
+        // Puts are refused from some point on.
+        let _ = api.put("key", value.clone()).await;
+        let status = nodes.folder.run("status").1;
+        (status.matches("not ready").count() == 3 && status.contains("raise `storage.quota_bytes`")).then_some(())
+    })
+    .await;
+    eventually("a yes", async || (nodes.folder.run("status --can-stop 2").0 == Some(0)).then_some(())).await;
+}

@@ -158,6 +158,7 @@ async fn a_quota_refuses_puts_until_keys_are_deleted() {
         let (written, why) = fill(&client, bytes).await;
         let megabytes = written as usize * bytes / 1_000_000;
         assert!(why.contains("quota of 8") && (6..=10).contains(&megabytes), "{written}: {why}");
+        assert!(why.contains("raise `storage.quota_bytes`"), "{why}");
         has_health(address, "503", "quota").await;
         assert!(get(address, "/metrics").1.contains("\nraft_space_left_bytes 0\n"));
         let deletes = (0..written).step_by(2).map(async |key| client.delete(&key.to_be_bytes()).await);

@@ -42,10 +42,21 @@ pub(super) struct Look {
     pub(super) disk: Option<(Disk, u64)>,
     /// The bytes that are left until the reserve or the quota is reached; `None` before the first look.
     pub(super) space_left: Option<u64>,
+    /// Whether this node's disk is full while the others go on writing.
+    pub(super) is_full_alone: bool,
+    /// The quota of the state, in bytes.
+    pub(super) quota: Option<u64>,
     /// Whether the disk counts as many times slower than those of the other voters.
     pub(super) is_disk_slow: bool,
     /// In seconds since 1970; `None` before the first look.
     pub(super) certificate_expires: Option<u64>,
+}
+
+impl Look {
+    /// Whether the only problem is a lack of space that the cluster shares, or a leader that cannot serve.
+    pub(super) fn has_only_shared_problem(&self) -> bool {
+        self.problems.first.is_some() && self.problems.besides_space.is_none() && !self.is_full_alone
+    }
 }
 
 /// The monitor writes these, and the client service, the exporter and the probes read them.

@@ -132,10 +132,11 @@ impl Monitor {
         let unfit = self.certificate.problem(time).or_else(|| voters.wrong_clock(clock)).or(not_applied);
         let (for_writes, when_used_up, no_room) = voters.room(status.id, disk, reserve, application.advice_when_full());
         let is_cluster_full = when_used_up != UsedUp::Wait;
+        findings.last.lock().is_full_alone = no_room.is_some() && !is_cluster_full;
         let quota = application.quota();
+        findings.last.lock().quota = quota.map(|quota| quota.limit);
         let over_quota = quota.filter(|quota| quota.left() == 0).map(|quota| {
-            let (id, limit, advice) = (status.id, size(quota.limit), application.advice_when_full());
-            format!("the store of node {id} has reached its quota of {limit}; {advice}")
+            format!("the store of node {} has reached its quota of {}; {}", status.id, size(quota.limit), quota.advice)
         });
         application.limit_writes(for_writes, over_quota.clone().map_or(when_used_up, UsedUp::Refuse));
         // Only the leader's quota refuses anything.

@@ -10,7 +10,7 @@ use raft_node_runtime::{Checks, Metrics, Raft};
 
 use super::findings::Findings;
 use crate::repair::Repair;
-use crate::status::{DIFFERS_FROM, DIGEST_INDEX};
+use crate::status::{DIFFERS_FROM, DIGEST_INDEX, STORE_QUOTA};
 
 type Counters = BTreeMap<String, u64>;
 
@@ -105,6 +105,7 @@ pub(super) fn counters(metrics: &Metrics, findings: &Findings) -> Counters {
 }
 
 fn of_last_look(findings: &Findings) -> Counters {
+    let is_repaired = findings.node.repair.as_ref().is_some_and(Repair::is_running);
     let last = findings.last.lock();
     let mut counters = of_checks(&last.checks);
     let mut add = |name: &str, value: u64| {
@@ -115,6 +116,12 @@ fn of_last_look(findings: &Findings) -> Counters {
         add("disk.free_bytes", disk.free);
         add("disk.reserved_bytes", reserve);
         add("disk.slow", u64::from(last.is_disk_slow));
+    }
+    if let Some(quota) = last.quota {
+        add(STORE_QUOTA, quota);
+    }
+    if last.has_only_shared_problem() && !is_repaired {
+        add(Service::SHARED_PROBLEM, 1);
     }
     if let Some(left) = last.space_left {
         add("space.left_bytes", left);

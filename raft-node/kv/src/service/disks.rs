@@ -60,7 +60,14 @@ impl KvService {
 
     /// Values that are known to be obsolete do not count, although they are still in the files.
     pub fn quota(&self) -> Option<Quota> {
-        Some(Quota { limit: self.rules.quota_bytes?, used: self.store().size_in_use() })
+        let limit = self.rules.quota_bytes?;
+        let advice = if self.progress().phase == Phase::On {
+            "to regain space, run `raft-node history compact` (or `etcdctl compaction`); if that is not enough, delete \
+             keys and compact again, or raise `storage.quota_bytes` (`--quota-backend-bytes`) at all nodes"
+        } else {
+            "to regain space, delete keys, or raise `storage.quota_bytes` (`--quota-backend-bytes`) at all nodes"
+        };
+        Some(Quota { advice, limit, used: self.store().size_in_use() })
     }
 
     /// What etcd's clients are told of the quota. Without one, that is the size that the disk allows the store.

@@ -180,6 +180,11 @@ impl Service {
         self
     }
 
+    /// A counter that a node has while it is not ready only for a lack of space that the cluster shares, or because its
+    /// leader is not ready.
+    #[doc(hidden)]
+    pub const SHARED_PROBLEM: &'static str = "not_ready.shared";
+
     /// Sets where reasons for [`NodeStatus::not_ready`] come from that the node does not know itself, such as a full
     /// disk. They come before its own.
     #[must_use]
@@ -433,7 +438,11 @@ impl Service {
         let transfers = raft.metrics().snapshots.snapshot();
         let standing = readiness::standing(raft);
         let not_ready = readiness::not_ready(status, &transfers, &standing, raft.advice());
-        let reasons = [(self.not_ready)(), readiness::lost_entries(raft), not_ready];
+        let lost_entries = readiness::lost_entries(raft);
+        if lost_entries.is_some() || not_ready.is_some() {
+            metrics.remove(Self::SHARED_PROBLEM);
+        }
+        let reasons = [(self.not_ready)(), lost_entries, not_ready];
         let foundings = raft.foundings();
         if let Some(id) = foundings.own().borrow().id() {
             metrics.insert(FOUNDING_ID.to_owned(), id.0.get());

@@ -3,6 +3,7 @@
 use anyhow::{Context as _, Result, ensure};
 use raft_core::NodeId;
 use raft_node::client::protocol::NodeStatus;
+use raft_node_runtime::server::Service;
 
 use super::Answers;
 
@@ -35,7 +36,9 @@ pub(super) fn judge(id: NodeId, leader: &NodeStatus, answers: &Answers) -> Resul
 /// Fails unless a majority can count on this voter now.
 fn check_voter(id: NodeId, leader: &NodeStatus, answers: &Answers) -> Result<()> {
     let status = answers.get(&id).and_then(|answer| answer.as_ref().ok()).context("does not answer")?;
-    ensure!(status.not_ready.is_empty(), "is not ready: {}", status.not_ready);
+    // A lack of space that all share gets no worse without one node, and a higher quota takes a restart of each.
+    let is_shared = [status, leader].iter().all(|node| node.metrics.contains_key(Service::SHARED_PROBLEM));
+    ensure!(is_shared || status.not_ready.is_empty(), "is not ready: {}", status.not_ready);
     let is_the_member = leader.members.get(&id).is_some_and(|member| member.identity == status.identity);
     let follows = status.leader == Some(leader.node) && status.term == leader.term;
     ensure!(is_the_member && follows, "does not follow the leader, node {}", leader.node);
@@ -96,6 +99,21 @@ mod tests {
             }
         }
         assert_eq!(verdict(1, |_| ()), "node 1 can be stopped: 2 of 3 voters would serve, and writes need 2");
+    }
+
+    #[test]
+    fn a_lack_of_space_counts_only_if_the_cluster_does_not_share_it() {
+        fn fill(nodes: &mut [NodeStatus], own_problem: Option<usize>) {
+            for (at, node) in nodes.iter_mut().enumerate() {
+                node.not_ready = "no space".into();
+                if own_problem != Some(at) {
+                    node.metrics.insert(Service::SHARED_PROBLEM.to_owned(), 1);
+                }
+            }
+        }
+        assert!(verdict(2, |nodes| fill(nodes, None)).starts_with("node 2 can be stopped"));
+        assert!(verdict(2, |nodes| fill(nodes, Some(2))).contains("node 3 is not ready"));
+        assert!(verdict(2, |nodes| fill(nodes, Some(0))).contains("0 of 3 voters"));
     }
 
     #[test]

@@ -11,7 +11,7 @@ use super::recent::{Chart, WINDOW};
 use super::survey::Survey;
 use super::words::{self, counter};
 use crate::monitoring::text::{lacks, one_line as plain, size};
-use crate::status::{STORE_BYTES, STORE_KEYS, app_version, required_version};
+use crate::status::{STORE_BYTES, STORE_KEYS, STORE_QUOTA, app_version, required_version};
 
 /// The query of a page that does not refresh itself.
 pub(super) const PAUSED: &str = "paused";
@@ -186,7 +186,8 @@ fn summary(survey: &Survey) -> String {
 }
 
 fn store(status: &NodeStatus) -> Option<String> {
-    let size = size(*status.metrics.get(STORE_BYTES)?);
+    let quota = status.metrics.get(STORE_QUOTA).map(|quota| format!(", with a quota of {}", size(*quota)));
+    let size = size(*status.metrics.get(STORE_BYTES)?) + &quota.unwrap_or_default();
     Some(match status.metrics.get(STORE_KEYS) {
         None => format!("{size}; the keys are being counted"),
         Some(1) => format!("1 key, {size}"),
