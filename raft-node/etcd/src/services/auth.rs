@@ -10,7 +10,7 @@ use raft_node_kv::auth::{Auth, Caller, Change, LogIn, Need, PasswordHash, Permis
 use raft_node_kv::commands::{AuthFailure, KeyRange};
 use raft_node_kv::service::Error;
 use raft_node_runtime::audit;
-use raft_node_runtime::request_log::{Requester, shown_key, shown_name};
+use raft_node_runtime::request_log::{Requester, shown_name, shown_range};
 use tonic::Code;
 
 use crate::api::{Client, Token};
@@ -74,10 +74,7 @@ async fn change(client: &Client, change: Change) -> Result<Option<ResponseHeader
 /// For the record of security events.
 fn describe(change: &Change) -> String {
     let name = |name: &str| format!("`{}`", shown_name(name));
-    let range = |keys: &KeyRange| match (shown_key(&keys.start).unwrap_or_default(), shown_key(&keys.end)) {
-        (key, None) => format!("the key `{key}`"),
-        (start, Some(end)) => format!("the keys from `{start}` before `{end}`"),
-    };
+    let range = |keys: &KeyRange| shown_range(&keys.start, &keys.end);
     match change {
         Change::Enable => "authentication is enabled".to_owned(),
         Change::Disable => "authentication is disabled".to_owned(),

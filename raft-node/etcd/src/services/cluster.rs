@@ -15,6 +15,7 @@ use raft_node_kv::auth::Need;
 use raft_node_kv::commands::{Member, MemberEdit, Members, Phase, State, request};
 use raft_node_kv::config::flags::is_same_address;
 use raft_node_kv::service::Error;
+use raft_node_runtime::audit;
 use raft_node_runtime::request_log::shown_name;
 use tokio::time::{Instant, sleep};
 use tonic::Code;
@@ -170,7 +171,7 @@ pub(crate) async fn add(client: Arc<Client>, request: pb::MemberAddRequest) -> R
     let present = roll.members.iter().map(|member| member.id).collect();
     edit(&client, id.0, MemberEdit::Add { peer_urls: peer_urls.clone(), wants_vote: !is_learner, present }).await?;
     let role = if is_learner { "learner" } else { "voter" };
-    let description = format!("member {:x} is added as a {role} at `{}`", id.0, shown_name(&peer_urls.join(",")));
+    let description = format!("{} is added as a {role} at `{}`", audit::member(id.0), shown_name(&peer_urls.join(",")));
     change_members(&client, description, joining::addition(id, None, MemberInfo::at(&addresses[0]))).await?;
     let member = pb::Member { id: id.0, peer_ur_ls: peer_urls, is_learner, ..pb::Member::default() };
     roll.members.push(member.clone());
@@ -201,7 +202,7 @@ pub(crate) async fn update(
         }
         Ok(())
     };
-    client.audited(format!("member {id:x} moves to `{}`", shown_name(&peer_urls.join(","))), relocate).await?;
+    client.audited(format!("{} moves to `{}`", audit::member(id), shown_name(&peer_urls.join(","))), relocate).await?;
     roll.members[at].peer_ur_ls = peer_urls;
     Ok(pb::MemberUpdateResponse { header: client.header(), members: roll.members })
 }
@@ -229,7 +230,7 @@ pub(crate) async fn remove(
 ) -> Result<pb::MemberRemoveResponse, Status> {
     let mut roll = Roll::read_as_root(&client).await?;
     roll.members.remove(roll.position(request.id)?);
-    change_members(&client, format!("member {:x} is removed", request.id), joining::removal(NodeId(request.id)))
+    change_members(&client, format!("{} is removed", audit::member(request.id)), joining::removal(NodeId(request.id)))
         .await?;
     Ok(pb::MemberRemoveResponse { header: client.header(), members: roll.members })
 }
@@ -251,6 +252,6 @@ pub(crate) async fn promote(
             }
             error => error.into(),
         });
-    client.audited(format!("member {:x} becomes a voter", request.id), promotion).await?;
+    client.audited(format!("{} becomes a voter", audit::member(request.id)), promotion).await?;
     Ok(pb::MemberPromoteResponse { header: client.header(), members: roll.members })
 }

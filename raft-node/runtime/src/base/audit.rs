@@ -63,6 +63,12 @@ impl Drop for Change {
     }
 }
 
+/// Calls a member alike at each port. An id that somebody has chosen is in decimal. A long one is a hash, which etcd's
+/// tools show in hexadecimal.
+pub fn member(id: u64) -> String {
+    if u32::try_from(id).is_ok() { format!("member {id}") } else { format!("member {id:x}") }
+}
+
 /// Records a login with a wrong password, or for a user that does not exist.
 pub fn login_failed(requester: Requester<'_>) {
     let Some(suppressed) = FAILED_LOGINS.admit() else { return };
@@ -79,14 +85,16 @@ pub fn login_failed(requester: Requester<'_>) {
 #[cold]
 pub fn denied(requester: Requester<'_>, reason: &str, summary: impl FnOnce() -> Summary) {
     let Some(suppressed) = DENIALS.admit() else { return };
-    let Summary { method, key, range_end } = summary();
+    let summary = summary();
+    let range = summary.open_range();
     tracing::warn!(
         target: "audit",
         user = requester.shown_user(),
         address = requester.shown_address(),
-        method,
-        key = shown_key(&key),
-        range_end = shown_key(&range_end),
+        method = summary.method,
+        key = shown_key(&summary.key).filter(|_| range.is_none()),
+        range_end = shown_key(&summary.range_end).filter(|_| range.is_none()),
+        range,
         reason,
         suppressed = (suppressed > 0).then_some(suppressed),
         "request denied"

@@ -13,6 +13,9 @@ pub const LARGE_BYTES: usize = 512 << 10;
 /// Most bytes of a key, or characters of a name, in a line.
 const SHOWN: usize = 256;
 
+/// The bound of a range that stands for none.
+const UNBOUNDED: &[u8] = &[0];
+
 /// Under load all requests are slow. These must not hide the large ones, which may be the cause.
 static SLOW_LINES: LogLimit = LogLimit::new(10);
 static LARGE_LINES: LogLimit = LogLimit::new(20);
@@ -52,6 +55,11 @@ impl Summary {
     pub fn of(method: &'static str) -> Self {
         Summary { method, ..Summary::default() }
     }
+
+    /// The range in words, if it has no end.
+    pub(super) fn open_range(&self) -> Option<String> {
+        (self.range_end == UNBOUNDED).then(|| shown_range(&self.key, &self.range_end))
+    }
 }
 
 /// What a request has taken.
@@ -82,14 +90,16 @@ impl Load {
 pub fn log(requester: Requester<'_>, load: Load, summary: impl FnOnce() -> Summary) {
     let (limit, kind) = if load.is_large() { (&LARGE_LINES, "large") } else { (&SLOW_LINES, "slow") };
     let Some(suppressed) = limit.admit() else { return };
-    let Summary { method, key, range_end } = summary();
+    let summary = summary();
+    let range = summary.open_range();
     tracing::warn!(
         target: "requests",
         user = requester.shown_user(),
         address = requester.shown_address(),
-        method,
-        key = shown_key(&key),
-        range_end = shown_key(&range_end),
+        method = summary.method,
+        key = shown_key(&summary.key).filter(|_| range.is_none()),
+        range_end = shown_key(&summary.range_end).filter(|_| range.is_none()),
+        range,
         request_bytes = load.request_bytes,
         reply_bytes = load.reply_bytes,
         took_ms = load.took.as_millis() as u64,
@@ -105,6 +115,17 @@ pub fn shown_key(key: &[u8]) -> Option<String> {
     }
     let ellipsis = if key.len() > SHOWN { "..." } else { "" };
     Some(format!("{}{ellipsis}", key[..key.len().min(SHOWN)].escape_ascii()))
+}
+
+/// A key, or a range of keys, in words.
+pub fn shown_range(start: &[u8], end: &[u8]) -> String {
+    let first = shown_key(start).unwrap_or_default();
+    match shown_key(end) {
+        None => format!("the key `{first}`"),
+        Some(end_key) if end != UNBOUNDED => format!("the keys from `{first}` before `{end_key}`"),
+        Some(_) if start <= UNBOUNDED => "all keys".to_owned(),
+        Some(_) => format!("the keys from `{first}` on"),
+    }
 }
 
 /// The beginning of a name that a client has chosen, made [`harmless`].
@@ -125,6 +146,17 @@ mod tests {
         assert_eq!(shown_key(&[b'k'; 5000]).unwrap().len(), SHOWN + 3);
         assert_eq!(shown_name("é\n"), r"é\n");
         assert_eq!(shown_name(&"é".repeat(5000)).chars().count(), SHOWN + 3);
+    }
+
+    #[test]
+    fn a_range_without_an_end_is_put_in_words() {
+        assert_eq!(shown_range(b"a", b""), "the key `a`");
+        assert_eq!(shown_range(b"a", b"b"), "the keys from `a` before `b`");
+        assert_eq!(shown_range(b"a", b"\0"), "the keys from `a` on");
+        assert_eq!(shown_range(b"\0", b"\0"), "all keys");
+        let up_to = |end| Summary { range_end: Bytes::from_static(end), ..Summary::of("Range") }.open_range();
+        assert_eq!(up_to(b"\0").unwrap(), "all keys");
+        assert_eq!(up_to(b"b"), None);
     }
 
     #[test]

@@ -58,7 +58,9 @@ async fn changes_of_members_are_recorded_at_both_ports() {
     logs(&nodes, 1, &["audit", "change made", &format!("is added as a learner at `{url}`")]).await;
     let id = added["member"]["ID"].as_str().unwrap();
     nodes.folder.says(&format!("member remove {id} --timeout 60s"), 0, "");
-    logs(&nodes, 1, &["audit", r#"user="admin""#, "127.0.0.1:", &format!("member {id} is removed")]).await;
+    let member = raft_node_runtime::audit::member(id.parse().unwrap());
+    logs(&nodes, 1, &["audit", &format!("{member} is added")]).await;
+    logs(&nodes, 1, &["audit", r#"user="admin""#, "127.0.0.1:", &format!("{member} is removed")]).await;
 }
 
 #[tokio::test]
@@ -70,6 +72,11 @@ async fn large_requests_are_logged_at_both_ports_without_their_values() {
     root.ok("kv/range", json!({ "key": key("b"), "range_end": key("c") })).await;
     logs(&nodes, 1, &["large request", r#"method="Range" key="b" range_end="c""#, "reply_bytes=600"]).await;
     nodes.folder.says("scan b --timeout 60s", 0, "secret");
-    logs(&nodes, 1, &["large request", r#"user="admin""#, "127.0.0.1:", r#"key="b""#, "reply_bytes=600"]).await;
+    logs(
+        &nodes,
+        1,
+        &["large request", r#"user="admin""#, "127.0.0.1:", "range=\"the keys from `b` on\"", "reply_bytes=600"],
+    )
+    .await;
     assert!(!nodes.cluster.log(1).unwrap().contains("secret"));
 }

@@ -45,17 +45,28 @@ impl ReplySink for AuditedChange {
 
 fn describe(change: &MemberChange) -> String {
     let each = |ids: &[NodeId], what: &str| -> Vec<String> {
-        ids.iter().take(SHOWN).map(|id| format!("member {id} {what}")).collect()
+        ids.iter().take(SHOWN).map(|id| format!("{} {what}", audit::member(id.0))).collect()
     };
     let mut parts = each(&change.voters, "becomes a voter");
     parts.extend(each(&change.learners, "becomes a learner"));
     parts.extend(each(&change.removed, "is removed"));
     for (id, info) in change.info.iter().take(SHOWN) {
-        parts.push(format!("member {id} has the address `{}`", shown_name(&info.address)));
+        parts.push(format!("{} has the address `{}`", audit::member(id.0), shown_name(&info.address)));
     }
     let mut text = if parts.is_empty() { "the identities of members change".to_owned() } else { parts.join(", ") };
     if change.forced {
         text.push_str(" (forced)");
     }
     text
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_hashed_id_is_written_as_at_the_etcd_port() {
+        let change = MemberChange { learners: vec![NodeId(12), NodeId(0xab_0000_0001)], ..MemberChange::default() };
+        assert_eq!(describe(&change), "member 12 becomes a learner, member ab00000001 becomes a learner");
+    }
 }
