@@ -60,6 +60,9 @@ pub(super) fn run(args: &RecoverArgs) -> Result<Done> {
         }
         // The directory of a lone node may be a copy from earlier, so it gets a new founding id and revision, too.
         revision = Some(survivor::recover(survivor, &config, &commands, args.bump.raise())?);
+        if args.disable_auth {
+            record_disabled_auth();
+        }
     }
     let done = if is_needed && !args.force { Done::DryRun } else { Done::Ok };
     if args.node.json {
@@ -84,6 +87,13 @@ pub(super) fn run(args: &RecoverArgs) -> Result<Done> {
     let shortfall = shortfall.map(|shortfall| format!("Warning: {shortfall}.\n")).unwrap_or_default();
     output::text(&format!("{}\n{shortfall}{revision}{auth}{outcome}", describe(&status, &dir)))?;
     Ok(done)
+}
+
+/// Writes the security event. The log of an offline command shows only warnings, and no targets: hence the span.
+fn record_disabled_auth() {
+    let user = format!("uid {}", rustix::process::getuid().as_raw());
+    let _span = tracing::warn_span!("audit").entered();
+    tracing::warn!(target: "audit", user, change = "authentication is disabled by `recover`", "change made");
 }
 
 /// What a store has switched on at the end of its node's log.

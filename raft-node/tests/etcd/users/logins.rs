@@ -85,11 +85,12 @@ async fn a_lost_password_of_root_is_replaced_after_a_recovery() {
     nodes.serve(1, "");
     serves(&nodes, 1).await;
     nodes.cluster.kill(1).unwrap();
-    nodes.folder.says(
+    let said = nodes.folder.says(
         "recover --config node-1.toml --force --disable-auth --bump-revision 100",
         0,
         "Authentication is off",
     );
+    assert!(said.contains("audit: change made") && said.contains("authentication is disabled"), "{said}");
     nodes.serve(1, "");
     let (revision, keys) = nodes.api(1).ready().await.contents().await;
     assert_eq!((revision, keys.len()), (102, 1));
