@@ -43,14 +43,16 @@ pub(super) fn make(command: CertCommand) -> Result<String> {
             let credentials = authority.issue_node(&cluster, NodeId(id), out.validity())?;
             check(&authority, &credentials)?;
             warn_if_outlived(&authority, &out);
-            hand_out(&from, &out, &format!("node-{id}"), &credentials)
+            let name = format!("node-{id}");
+            hand_out(&from, &out, &name, &name, &credentials)
         }
         CertCommand::Client { authority: from, name, out } => {
             let (authority, cluster) = load(&from)?;
             let credentials = authority.issue_client(&cluster, &name, out.validity())?;
             check(&authority, &credentials)?;
             warn_if_outlived(&authority, &out);
-            hand_out(&from, &out, &format!("client-{name}"), &credentials)
+            let name = format!("client-{name}");
+            hand_out(&from, &out, &name, &name, &credentials)
         }
         CertCommand::Etcd { authority: from, hosts, out } => {
             let (authority, _) = load(&from)?;
@@ -58,17 +60,31 @@ pub(super) fn make(command: CertCommand) -> Result<String> {
                 bail!("the authority has expired, so etcd's clients would refuse this certificate: {REPLACE}");
             }
             warn_if_outlived(&authority, &out);
-            hand_out(&from, &out, "etcd", &authority.issue_server(&hosts, out.validity())?)
+            hand_out(&from, &out, "etcd", &server_holder(&hosts), &authority.issue_server(&hosts, out.validity())?)
         }
         CertCommand::Revoke { authority: from, revoked } => revoke::run(&load(&from)?.0, &from.dir, revoked),
     }
 }
 
-/// Like [`write`], and leaves a copy of the certificate with its authority.
-fn hand_out(authority: &AuthorityArgs, out: &OutArgs, name: &str, credentials: &Credentials) -> Result<String> {
+/// The holder of a certificate for etcd's port, as a part of a file's name: `etcd-` and the first host.
+fn server_holder(hosts: &[String]) -> String {
+    let host = hosts.first().map_or("server", String::as_str);
+    let safe =
+        host.chars().take(100).map(|c| if c.is_ascii_alphanumeric() || matches!(c, '.' | '-') { c } else { '_' });
+    format!("etcd-{}", safe.collect::<String>())
+}
+
+/// Like [`write`], and leaves a copy of the certificate with its authority, named for the `holder`.
+fn hand_out(
+    authority: &AuthorityArgs,
+    out: &OutArgs,
+    name: &str,
+    holder: &str,
+    credentials: &Credentials,
+) -> Result<String> {
     let written = write(out, name, credentials)?;
     // The authority's folder may be read-only.
-    if let Err(error) = revoke::keep_copy(&authority.dir, name, credentials) {
+    if let Err(error) = revoke::keep_copy(&authority.dir, holder, credentials) {
         output::hint(&output::labelled("warning", &format!("{error:#}. To revoke the certificate, keep a copy of it")));
     }
     Ok(written)
@@ -136,4 +152,16 @@ fn refuse_overwriting(files: &[&PathBuf]) -> Result<()> {
         }
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_copy_of_a_server_certificate_is_named_for_its_first_host() {
+        for (host, name) in [("db-1.example", "etcd-db-1.example"), ("::1", "etcd-__1"), ("*/../a", "etcd-__.._a")] {
+            assert_eq!(server_holder(&[host.to_owned(), "localhost".to_owned()]), name);
+        }
+    }
 }
