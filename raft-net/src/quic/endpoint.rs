@@ -129,6 +129,8 @@ pub(crate) struct Shared {
     /// Limit how often failed handshakes and refused clients are logged.
     failures: LogLimit,
     refused_clients: LogLimit,
+    /// The same for revoked certificates, which other refusals must not hide.
+    revoked: LogLimit,
     /// Whether nodes that are not peers are reported: [`Transport::take_introductions`].
     introductions: AtomicBool,
     pub(crate) turned_away: Mutex<TurnedAway>,
@@ -186,9 +188,15 @@ impl Shared {
         code.close(connection, detail);
     }
 
-    /// Ends a connection whose other end has a certificate that is revoked now.
+    /// Ends a connection whose other end has a certificate that is revoked now. That is a security event.
     pub(crate) fn cut_off_revoked(&self, connection: &Connection) {
-        self.reject(connection, Reject::Unnamed, CloseCode::Unnamed, &Excluded::Revoked.to_string());
+        let detail = Excluded::Revoked.to_string();
+        self.metrics.reject(Reject::Unnamed);
+        if let Some(suppressed) = self.revoked.admit() {
+            let suppressed = (suppressed > 0).then_some(suppressed);
+            tracing::warn!(target: "audit", address = %origin(connection), detail, suppressed, "connection refused");
+        }
+        CloseCode::Unnamed.close(connection, &detail);
     }
 
     /// Ends a connection whose other end may no longer show the secret. It may come back with a certificate.
@@ -357,6 +365,7 @@ impl QuicTransport {
             sources: Mutex::default(),
             failures: LogLimit::new(1),
             refused_clients: LogLimit::new(1),
+            revoked: LogLimit::new(20),
             introductions: AtomicBool::new(false),
             turned_away: Mutex::default(),
             lookups: Lookups::default(),
@@ -642,7 +651,8 @@ async fn identify(shared: &Shared, connection: &Connection) -> Result<Option<Cal
     let Some(hosts) = tls.hosts() else {
         let shown = Shown::one(statement::chain(connection));
         if tls.revokes(&shown) {
-            return Err(unnamed(Excluded::Revoked.to_string()));
+            shared.cut_off_revoked(connection);
+            return Ok(None);
         }
         return Ok(Some(Caller { name: certified_name(connection).map_err(unnamed)?, stated_address: None, shown }));
     };

@@ -137,7 +137,10 @@ async fn a_revoked_client_loses_its_connection_and_both_ports() {
     .await;
 
     let copies = fs::read_dir(folder.path("out/ca/issued")).unwrap().map(|entry| entry.unwrap().path());
-    let copy = copies.map(|path| path.display().to_string()).find(|path| path.contains("/client-shop-")).unwrap();
+    let copies: Vec<_> = copies.map(|path| path.display().to_string()).collect();
+    let is_of_a_host = |path: &String| path.contains("/etcd-127.0.0.1-") || path.contains("/etcd-localhost-");
+    assert!(copies.iter().any(is_of_a_host), "{copies:?}");
+    let copy = copies.iter().find(|path| path.contains("/client-shop-")).unwrap();
     folder.says(&format!("cert revoke --ca out/ca {copy}"), 0, "is revoked");
     // A later revocation keeps the earlier one.
     folder.says("cert revoke --ca out/ca --serial 01", 0, "is revoked");
@@ -145,6 +148,7 @@ async fn a_revoked_client_loses_its_connection_and_both_ports() {
     eventually("its open connection ends", async || shop.range(one("a")).await.err()).await;
     secured.node.prints("the certificate was replaced").await;
     folder.says("get a --config shop/client.toml", 4, "revoked");
+    secured.node.prints("audit: connection refused").await;
     secured.admin().put("a", "later").await.unwrap();
     folder.says("get a --config out/client/client.toml", 0, "later");
     assert!(!native.output().contains("later"));
