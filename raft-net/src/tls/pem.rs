@@ -74,7 +74,16 @@ impl Source {
 
     /// All revocation lists, in DER; at least one.
     pub(crate) fn revocation_lists(&self, what: &'static str) -> Result<Vec<Vec<u8>>, TlsError> {
-        self.all(what, REVOCATIONS)
+        let lists = self.all(what, REVOCATIONS)?;
+        // Neither reader notices what follows in the other form, and a list that is passed over revokes nothing.
+        let in_der: usize = der_objects(&self.bytes).iter().map(|object| object.der.len()).sum();
+        let rest = &self.bytes[in_der..];
+        let begins_list = |at| CertificateRevocationList::from_der(&rest[at..]).is_ok();
+        let is_whole = if in_der > 0 { rest.trim_ascii().is_empty() } else { !(0..rest.len()).any(begins_list) };
+        if !is_whole {
+            return Err(self.unusable(what, "it mixes DER and PEM, or a list in DER is cut off"));
+        }
+        Ok(lists)
     }
 
     /// The first private key, if the TLS library can sign with it, and the first of `certificates` that it belongs to.

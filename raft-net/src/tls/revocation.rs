@@ -188,6 +188,21 @@ mod tests {
     }
 
     #[test]
+    fn no_list_in_a_file_is_passed_over() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let ca = CertificateAuthority::generate(DEFAULT_VALIDITY).unwrap();
+        let pem = ca.sign_list(&RevocationList::default()).unwrap();
+        let der = Source::in_memory(&pem).revocation_lists(LIST).unwrap().remove(0);
+        let (pem, der) = (pem.as_bytes(), &der[..]);
+        let is_read = |parts: [&[u8]; 2]| {
+            std::fs::write(&file, parts.concat()).unwrap();
+            RevocationList::load(file.path()).is_ok()
+        };
+        assert!(is_read([pem, pem]) && is_read([der, der]) && is_read([der, b"\n"]));
+        assert!(!is_read([pem, der]) && !is_read([der, pem]) && !is_read([der, &der[..50]]));
+    }
+
+    #[test]
     fn a_list_keeps_its_entries_and_takes_only_certificates_of_its_authority() {
         let dir = tempfile::tempdir().unwrap();
         let saved = |text: &str| {
