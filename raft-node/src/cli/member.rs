@@ -2,6 +2,7 @@
 
 mod replace;
 
+use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, bail};
@@ -159,7 +160,11 @@ pub(super) fn run(args: &MemberArgs) -> Result<Done> {
 /// The status of the leader or, without one, of the node with the highest term and the newest membership.
 async fn newest(client: &Client) -> Result<NodeStatus, Error> {
     let start = Instant::now();
-    let answers = client.status_of_all().await;
+    newest_of(&client.status_of_all().await, start)
+}
+
+/// The same from the `answers` to a question at the time `start`.
+fn newest_of(answers: &BTreeMap<NodeId, Result<NodeStatus, Error>>, start: Instant) -> Result<NodeStatus, Error> {
     let known = answers.values().flatten();
     let newest = known.max_by_key(|status| (status.term, status.is_leader(), status.membership_index));
     newest.cloned().ok_or_else(|| {
@@ -170,14 +175,18 @@ async fn newest(client: &Client) -> Result<NodeStatus, Error> {
 }
 
 async fn list(args: &ClientArgs, client: &Client) -> Result<Done> {
-    let status = newest(client).await?;
+    let start = Instant::now();
+    let answers = client.status_of_all().await;
+    let status = newest_of(&answers, start)?;
+    let is_reachable = |id| answers.get(id).is_some_and(Result::is_ok);
     let committed = status.membership_index <= status.commit_index;
     if args.json {
         let members = status.members.iter().map(|(id, member)| {
             let matched = status.followers.get(id);
             let Member { role, identity, address, name } = member;
             json!({
-                "node": id, "name": name, "role": role, "identity": identity, "address": address, "match_index": matched
+                "node": id, "name": name, "role": role, "identity": identity, "address": address, "match_index": matched,
+                "reachable": is_reachable(id)
             })
         });
         output::json(&json!({
@@ -188,7 +197,12 @@ async fn list(args: &ClientArgs, client: &Client) -> Result<Done> {
         rows.extend(status.members.iter().map(|(id, member)| {
             let leads = status.leader == Some(*id);
             let matched = if leads { Some(&status.durable_index) } else { status.followers.get(id) };
-            let note = if leads { "leader" } else { "" };
+            let note = match (leads, is_reachable(id)) {
+                (true, true) => "leader",
+                (true, false) => "leader, unreachable",
+                (false, true) => "",
+                (false, false) => "unreachable",
+            };
             let matched = matched.map_or("-".into(), u64::to_string);
             let name = if member.name.is_empty() { "-".into() } else { member.name.clone() };
             [id.to_string(), name, member.role.clone(), member.address.clone(), matched, note.to_owned()]

@@ -132,6 +132,8 @@ async fn a_learner_gets_everything_and_its_vote_is_not_needed() {
     tokio::time::sleep(Duration::from_secs(1)).await;
     let refused = member(&cluster, &["promote", "2"]).await.expect_err("it has not answered for a while");
     assert!(refused.contains("cannot vote yet"), "{refused}");
+    let listed = member(&cluster, &["list"]).await.expect("a list");
+    assert!(listed.lines().all(|line| line.ends_with("unreachable") == line.starts_with("2 ")), "{listed}");
     cluster.restart(NodeId(2)).await;
     catches_up(&client, NodeId(2)).await;
     let promoted = member(&cluster, &["promote", "2"]).await;
