@@ -103,6 +103,9 @@ async fn without_a_majority_the_error_says_so() {
     let (code, status) = run_json(&mut cluster.command("status"));
     let reachable = status["nodes"].as_array().expect("nodes").iter().filter(|node| node["reachable"] == json!(true));
     assert_eq!((code, reachable.count()), (4, 1));
+    let log = cluster.log(survivor);
+    let (_, since_no_leader) = log.rsplit_once("no leader group").expect("it has lost its majority");
+    assert_eq!(since_no_leader.matches("campaigning").count(), 1, "{log}");
 }
 
 #[tokio::test]

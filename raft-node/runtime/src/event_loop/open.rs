@@ -259,6 +259,7 @@ pub(crate) fn open<M: StateMachine>(
         arrived: Vec::new(),
         unsettled: Some(core.membership().0),
         look_at_members: Instant(0),
+        campaign: None,
         lost_entries: Arc::default(),
         was_reverted: Arc::default(),
         pulse: Pulse::default(),

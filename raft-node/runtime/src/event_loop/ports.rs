@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc;
 
 use raft_core::driver::{Ports, RequestError};
-use raft_core::{Envelope, Event, Fetch, Instant, LogId, LogIndex, SendSnapshot, SnapshotId, Write, WriteSeq};
+use raft_core::{Envelope, Event, Fetch, Instant, LogId, LogIndex, SendSnapshot, SnapshotId, Term, Write, WriteSeq};
 use raft_net::Transport;
 
 use super::activity::Activity;
@@ -71,6 +71,8 @@ pub(crate) struct GroupState {
     pub(crate) unsettled: Option<LogIndex>,
     /// When the leader compares the log's information about the members with what they say of themselves.
     pub(crate) look_at_members: Instant,
+    /// The term of the last campaign since there was a leader.
+    pub(crate) campaign: Option<Term>,
     /// Tells the handles whether the core has [lost entries](raft_core::Raft::lost_entries).
     pub(crate) lost_entries: Arc<AtomicBool>,
     /// Whether it has, at any time since the start.
@@ -160,12 +162,23 @@ impl<T: Transport> Ports for Desk<'_, T> {
             Event::SteppedDown { term, reason } => tracing::info!(%group, %term, ?reason, "stepped down"),
             Event::LeaderChanged { term, leader } => {
                 match leader {
-                    Some(leader) => tracing::info!(%group, %term, %leader, "leader"),
+                    Some(leader) => {
+                        tracing::info!(%group, %term, %leader, "leader");
+                        self.own.campaign = None;
+                    }
                     None => tracing::info!(%group, %term, "no leader"),
                 }
                 self.node.roster.led_by(group, *term, *leader, &mut self.node.transport);
             }
-            Event::Campaigning { term, pre_vote } => tracing::info!(%group, %term, pre_vote, "campaigning"),
+            Event::Campaigning { term, pre_vote } => {
+                // Without a majority, a node asks for the same pre-vote at every timeout.
+                let is_repeated = self.own.campaign.replace(*term) == Some(*term) && *pre_vote;
+                if is_repeated {
+                    tracing::debug!(%group, %term, pre_vote, "campaigning");
+                } else {
+                    tracing::info!(%group, %term, pre_vote, "campaigning");
+                }
+            }
             Event::TransferBegun { term, to } => tracing::info!(%group, %term, %to, "handing over"),
             Event::TransferFailed { term, to } => tracing::warn!(%group, %term, %to, "did not take over in time"),
             Event::MembershipChanged { index, settled, membership } => {
