@@ -64,8 +64,10 @@ async fn a_node_that_was_removed_while_it_was_down_learns_that_and_one_that_join
     // Until the next change, the leader would tell it of its removal.
     nodes.folder.says(&format!("member demote {} --timeout 60s", id % 3 + 1), 0, "");
     eventually("a put", async || nodes.api(leader).put("a", "").await.ok()).await;
+    std::fs::remove_file(nodes.cluster.file(id, "log")).unwrap();
     nodes.serve(id, &format!("{STEADY}[metrics]\nlisten = \"{metrics}\"\n"));
     closes_its_port(&nodes, id).await;
+    assert!(!nodes.cluster.log(id).unwrap().contains("etcd's API is served"));
     assert_eq!(Http::send(metrics, "GET /livez", "").await.status, 200);
 
     nodes.cluster.kill(id).unwrap();

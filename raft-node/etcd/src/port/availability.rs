@@ -60,6 +60,7 @@ pub(crate) async fn follow(node: Arc<Node>, verdict: watch::Sender<Option<Unavai
     let publish = |new| verdict.send_if_modified(|old| std::mem::replace(old, new) != new);
     let raft = node.kv_service.raft();
     let mut availability = Availability::default();
+    hear_before_opening(&node.kv_service, &mut availability).await;
     let (mut state, mut standing) = (raft.watch(), raft.standing());
     let mut asked_at = None::<Instant>;
     while let Ok(status) = own_status(raft, || publish(Some(Unavailable::Blocked))).await {
@@ -84,6 +85,17 @@ pub(crate) async fn follow(node: Arc<Node>, verdict: watch::Sender<Option<Unavai
                 Ok(()) = standing.changed() => {}
             }
         }
+    }
+}
+
+/// A node that has run before may have been removed since. So it waits for a leader, or for the word of the others.
+async fn hear_before_opening(kv_service: &KvService, availability: &mut Availability) {
+    let raft = kv_service.raft();
+    let Some(own) = raft.status().await.ok().filter(|own| own.last_log.index > LogIndex::ZERO) else { return };
+    let mut leader = raft.leader();
+    tokio::select! {
+        _ = async { leader.wait_for(Option::is_some).await.is_ok() } => {}
+        others = ask_others(kv_service) => availability.hear(&own, &others, Instant::now()),
     }
 }
 
