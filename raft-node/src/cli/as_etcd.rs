@@ -15,6 +15,7 @@ use super::progress::Progress;
 use super::settings::Settings;
 use super::{Done, VERSION, etcd_check, output, report, serve};
 use crate::daemon::bootstrap::{self, ShowProgress};
+use crate::daemon::member_names;
 
 const REPLACED: &str = "as in etcd, the file replaces all flags and variables";
 
@@ -106,7 +107,8 @@ impl Outputs {
 /// One output that fails does not keep a line from the others.
 impl Write for Outputs {
     fn write(&mut self, line: &[u8]) -> io::Result<usize> {
-        self.0.iter_mut().map(|output| output.write_all(line)).fold(Ok(()), Result::and).map(|()| line.len())
+        let text = member_names::rewrite(&String::from_utf8_lossy(line));
+        self.0.iter_mut().map(|output| output.write_all(text.as_bytes())).fold(Ok(()), Result::and).map(|()| line.len())
     }
 
     fn flush(&mut self) -> io::Result<()> {

@@ -85,6 +85,10 @@ impl Advice for AsEtcd {
         "`etcdctl member add`".to_owned()
     }
 
+    fn has_hashed_ids(&self) -> bool {
+        true
+    }
+
     fn keeps_ids(&self) -> bool {
         false
     }

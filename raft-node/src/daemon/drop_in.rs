@@ -1,10 +1,6 @@
 //! What a node does only in place of etcd: it tells systemd and the log when it serves, and ends when it cannot be a member.
 
 use std::fs;
-#[cfg(target_os = "linux")]
-use std::os::linux::net::SocketAddrExt as _;
-use std::os::unix::ffi::OsStrExt as _;
-use std::os::unix::net::{self, UnixDatagram};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -29,6 +25,7 @@ use tokio::time::{Instant, sleep};
 use super::advice::AS_ETCD;
 use super::application::KvApplication;
 use super::layout::OTHER_CLUSTER;
+use super::{member_names, systemd};
 
 const INTERVAL: Duration = Duration::from_millis(200);
 const ASK_TIMEOUT: Duration = Duration::from_secs(2);
@@ -105,7 +102,7 @@ impl InPlaceOfEtcd {
                 sleep(INTERVAL / 10).await;
             }
             tracing::info!("{READY}");
-            notify_systemd();
+            systemd::notify_ready().await;
         };
         let signs = async {
             tokio::join!(ready, log_when_accepted(raft, application));
@@ -127,6 +124,7 @@ impl InPlaceOfEtcd {
         let mut refused_since = None;
         let (mut state, mut standing, mut callers) = (raft.watch(), raft.standing(), self.caller.subscribe());
         while let Ok(own) = raft.status().await {
+            member_names::note_all(&own.membership);
             if own.membership.members().len() > 1 {
                 drop_in.peer_trust.check().map_err(anyhow::Error::msg)?;
             } else if drop_in.has_begun_alone {
@@ -276,23 +274,5 @@ fn follow_moves(raft: &Raft, own: &Status, others: &[NodeStatus]) {
         if known.get(id).is_some_and(|address| *address != member.address) {
             raft.introduce(*id, member.address.clone());
         }
-    }
-}
-
-/// For a unit with `Type=notify`: see `sd_notify(3)`.
-fn notify_systemd() {
-    let Some(socket) = std::env::var_os("NOTIFY_SOCKET").filter(|socket| !socket.is_empty()) else { return };
-    let address = match socket.as_bytes().strip_prefix(b"@") {
-        #[cfg(target_os = "linux")]
-        Some(name) => net::SocketAddr::from_abstract_name(name),
-        _ => net::SocketAddr::from_pathname(&socket),
-    };
-    let send = |address| {
-        let socket = UnixDatagram::unbound()?;
-        socket.set_nonblocking(true)?;
-        socket.send_to_addr(b"READY=1", &address)
-    };
-    if let Err(error) = address.and_then(send) {
-        tracing::warn!(%error, "cannot tell systemd that the node is ready");
     }
 }

@@ -6,7 +6,9 @@ mod advice;
 mod checks;
 mod errors;
 pub(crate) mod layout;
+pub(crate) mod member_names;
 pub(crate) mod signals;
+mod systemd;
 
 pub(crate) mod new_cluster;
 mod schemes;

@@ -10,6 +10,7 @@
 mod application;
 mod exposition;
 mod leaders;
+pub mod names;
 pub mod text;
 
 mod findings;

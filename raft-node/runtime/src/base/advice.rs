@@ -13,6 +13,11 @@ pub trait Advice: Sync {
         format!("node {id}")
     }
 
+    /// Whether ids are long hashes, which the operator's tools take in hexadecimal. The status page then shows them so.
+    fn has_hashed_ids(&self) -> bool {
+        false
+    }
+
     /// How to add a node that runs. `id` is its id, or a placeholder.
     fn add_member(&self, _id: &dyn Display) -> String {
         "`Raft::add_voter`".to_owned()

@@ -32,7 +32,7 @@ pub(crate) use self::convert::ShowProgress;
 use self::data_dir::DataDir;
 pub(crate) use self::identity::{DEFAULT_ADDRESS, Identity};
 use super::node::check_certificates;
-use super::{layout, new_cluster, schemes, stopped};
+use super::{layout, member_names, new_cluster, schemes, stopped};
 
 /// Returns the settings with the node's id, cluster and peers, and with the folder of its files as the data directory.
 /// `is_restart`: the process has started itself again, for a repair, and so `--force-new-cluster` does not apply.
@@ -84,6 +84,8 @@ pub(crate) async fn prepare(
         placeholder::write(&folder)?;
     }
     identity.apply(&mut config);
+    identity.peers.keys().for_each(|id| member_names::note(*id, ""));
+    member_names::note(identity.id, &config.name);
     config.join = !new_cluster::is_marked(&config.data_dir);
     drop_in.has_begun_alone = identity.has_begun_alone;
     // etcd needs `--initial-advertise-peer-urls` only at the first start.

@@ -3,7 +3,8 @@
 use serde_json::Value;
 
 use super::{found, members, terminate};
-use crate::cluster::Folder;
+use crate::client::Http;
+use crate::cluster::{Folder, eventually};
 
 const READY: &str = "ready to serve client requests";
 const ACCEPTED: &str = "established TCP streaming connection with remote peer";
@@ -24,6 +25,25 @@ async fn the_log_tells_a_member_that_is_accepted_from_one_that_was_removed() {
     restarted.prints(ACCEPTED).await;
     restarted.prints(READY).await;
     assert!(one.ctl(&folder, "member list").await.contains(&two.id()) && !restarted.output().contains(REMOVED));
+}
+
+#[tokio::test]
+async fn log_and_page_call_members_by_name_and_hexadecimal_id() {
+    let (folder, all @ [one, two]) = (Folder::new(), &members());
+    let [first, second] = found(&folder, all).await;
+    let (called, decimal) = (format!("{} ({})", two.name, two.id()), u64::from_str_radix(&two.id(), 16).unwrap());
+    let page = eventually("the page has the name", async || {
+        let (mut response, mut page) = (Http::send(one.metrics, "GET /", "").await, String::new());
+        while let Some(line) = response.line().await {
+            page += &line;
+        }
+        page.contains(&format!("Node {called}")).then_some(page)
+    })
+    .await;
+    assert!(!page.contains(&format!(" {decimal}")), "{page}");
+    drop(second);
+    first.prints(&format!(r#""peer":"{called}""#)).await;
+    assert!(!first.output().contains(&decimal.to_string()));
 }
 
 #[tokio::test]

@@ -10,6 +10,7 @@ use super::problems::{self, Problem, Severity};
 use super::recent::{Chart, WINDOW};
 use super::survey::Survey;
 use super::words::{self, counter};
+use crate::monitoring::names::in_etcds_words;
 use crate::monitoring::text::{lacks, one_line as plain, size};
 use crate::status::{STORE_BYTES, STORE_KEYS, STORE_QUOTA, app_version, required_version};
 
@@ -62,7 +63,13 @@ impl Frame<'_> {
             h2 { "Node " (self.id) " in the last " (WINDOW.as_secs() / 60) " minutes" }
             div .charts { @for it in charts { (chart(it)) } }
         };
-        self.around(verdict, &content)
+        let page = self.around(verdict, &content);
+        if !survey.advice.has_hashed_ids() {
+            return page;
+        }
+        let members = survey.statuses().chain([&survey.own]).flat_map(|status| &status.members);
+        let names = members.map(|(id, member)| (*id, member.name.clone()));
+        in_etcds_words(&page, &[(self.id, String::new())].into_iter().chain(names).collect())
     }
 
     pub(super) fn without_status(&self, why: &str) -> String {
@@ -114,6 +121,8 @@ impl Frame<'_> {
 
     fn member(&self, survey: &Survey, id: NodeId, answer: Result<&NodeStatus, &String>, all: &[Problem]) -> Markup {
         let member = survey.own.members.get(&id);
+        // A hashed id gets its name when the page is finished.
+        let name = member.map(|member| &member.name).filter(|_| !survey.advice.has_hashed_ids());
         let worst = all.iter().find(|problem| problem.node == Some(id)).map(|problem| problem.severity);
         let is_leader = survey.leader() == Some(id);
         let role = answer.map_or("no answer", |status| &status.role);
@@ -125,7 +134,7 @@ impl Frame<'_> {
         html! {
             article #{ "node-" (id) } .(class(worst)) .absent[answer.is_err()] {
                 div .head {
-                    h3 { "Node " (id) @if let Some(member) = member { " " span .name { (plain(&member.name)) } } }
+                    h3 { "Node " (id) @if let Some(name) = name { " " span .name { (plain(name)) } } }
                     span .role .leads[is_leader] { (plain(role)) }
                 }
                 p .faint {
