@@ -77,6 +77,20 @@ async fn tools_of_etcd_3_6_find_the_fields_and_the_check_of_that_version() {
 }
 
 #[tokio::test]
+async fn a_node_without_a_leader_does_not_blame_an_old_alarm() {
+    let mut nodes = Nodes::start(2).await;
+    let address = nodes.address(1);
+    let says = async |reason: &str| {
+        eventually(reason, async || get(address, "/health").await.1[0].contains(reason).then_some(())).await;
+    };
+    let raise = r#"{"action": "ACTIVATE", "memberID": 1, "alarm": "NOSPACE"}"#;
+    assert_eq!(Http::send(address, "POST /v3/maintenance/alarm", raise).await.status, 200);
+    says("ALARM NOSPACE").await;
+    nodes.cluster.kill(2).unwrap();
+    says("RAFT NO LEADER").await;
+}
+
+#[tokio::test]
 async fn a_node_without_a_majority_is_alive_and_not_ready() {
     let (mut nodes, metrics) = (Nodes::start(2).await, free_tcp_address().unwrap());
     nodes.cluster.kill(2).unwrap();

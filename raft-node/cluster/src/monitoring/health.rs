@@ -74,9 +74,13 @@ impl Health {
         let problem = if demands.needs_space { first } else { besides_space };
         if demands.is_linearizable {
             let found = self.is_up_to_date(problem.clone()).await;
-            // After the read, so that an alarm is seen that was raised before the probe.
-            self.has_no_alarm(demands, problem)?;
-            let cause = if self.raft.leader().borrow().is_none() { Cause::NoLeader } else { Cause::Other };
+            let has_leader = self.raft.leader().borrow().is_some();
+            // After the read, so that an alarm is seen that was raised before the probe. Without a leader the alarm may
+            // be long over, as on a machine that has been replaced.
+            if has_leader || found.is_ok() {
+                self.has_no_alarm(demands, problem)?;
+            }
+            let cause = if has_leader { Cause::Other } else { Cause::NoLeader };
             found.map_err(|why| Unhealthy { cause, why })
         } else {
             self.has_no_alarm(demands, problem)?;
