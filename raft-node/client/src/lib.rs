@@ -55,6 +55,7 @@
 mod backup;
 mod conditions;
 mod config;
+mod delivery;
 mod error;
 mod failure;
 mod forward;

@@ -15,6 +15,7 @@ use tokio::runtime::{self, Handle};
 use tokio::sync::Notify;
 use tokio::time::{Instant, MissedTickBehavior};
 
+use crate::delivery::Callers;
 use crate::founding::Check;
 use crate::pending::{Outcome, Pending, Waiter};
 use crate::span::Span;
@@ -61,7 +62,7 @@ pub(crate) struct Link {
     own_connection: Option<Connection>,
     state: Mutex<State>,
     /// Wakes the writer.
-    work: Notify,
+    work: Arc<Notify>,
     /// Wakes the requests that wait for room in `out`.
     room: Notify,
     /// Wakes the watchdog.
@@ -85,6 +86,7 @@ struct State {
     /// Id of the newest long request, until there is a response to a later one: then the long one has arrived. (A
     /// response to itself does not show that: one that is too long is refused before all of it is there.)
     newest_long: Option<u64>,
+    callers: Callers,
     /// A part of a response has arrived, and the rest has not.
     receiving: bool,
     /// Something arrived since the last turn of the watchdog.
@@ -180,8 +182,8 @@ impl Link {
 
     /// Sends a request.
     pub(crate) fn call(&self, request: &Request) -> Result<Call<'_>, LinkError> {
-        let (waiter, pending) = Waiter::new();
-        let (id, is_first) = {
+        let (mut waiter, pending) = Waiter::new();
+        let (id, wake) = {
             let mut state = self.lock();
             if let Some(why) = &state.closed {
                 return Err(LinkError::NotSent(why.clone()));
@@ -195,16 +197,17 @@ impl Link {
             }
             state.next_id += 1;
             state.heard |= state.is_idle();
+            if self.own_connection.is_none() {
+                waiter.runtime = state.callers.note(self.runtime);
+            }
+            let caller = waiter.runtime;
             state.waiting.insert(id, waiter);
             if std::mem::take(&mut state.dozes) {
                 self.alarm.notify_one();
             }
-            (id, before == 0)
+            (id, state.callers.wake_writer(caller, before == 0))
         };
-        // Otherwise the writer has been woken for what is before it.
-        if is_first {
-            self.work.notify_one();
-        }
+        wake.carry_out(&self.work);
         Ok(Call { link: self, id, pending, is_over: false })
     }
 
@@ -353,10 +356,12 @@ impl Link {
     fn deliver(&self, reader: &mut FrameReader) -> Result<(), String> {
         let mut state = self.lock();
         (state.heard, state.is_owed) = (true, false);
+        let mut delivery = state.callers.delivery();
         loop {
             match reader.next_frame() {
                 Ok(None) => {
                     state.receiving = reader.has_part();
+                    delivery.finish();
                     return Ok(());
                 }
                 Ok(Some(frame)) => {
@@ -369,7 +374,7 @@ impl Link {
                     {
                         *text = harmless(text);
                     }
-                    waiter.end(Ok(response));
+                    delivery.add(waiter, response);
                 }
                 // Only this response is lost: there are others on the connection.
                 Err(FrameError::TooLong { length, limit }) => {

@@ -5,6 +5,7 @@
 //! wait, and only they set their timers.
 
 use raft_node_api::protocol::Response;
+use tokio::runtime;
 use tokio::sync::oneshot;
 use tokio::task::coop;
 use tokio::time::Instant;
@@ -24,6 +25,8 @@ enum News {
 pub(crate) struct Waiter {
     news: oneshot::Sender<News>,
     is_reminded: bool,
+    /// The caller's runtime, if a [`Delivery`](crate::delivery::Delivery) may wake the caller from there.
+    pub(crate) runtime: Option<runtime::Id>,
 }
 
 /// The caller's end.
@@ -35,7 +38,7 @@ pub(crate) struct Pending {
 impl Waiter {
     pub(crate) fn new() -> (Waiter, Pending) {
         let (sender, receiver) = oneshot::channel();
-        (Waiter { news: sender, is_reminded: false }, Pending { news: receiver, is_reminded: false })
+        (Waiter { news: sender, is_reminded: false, runtime: None }, Pending { news: receiver, is_reminded: false })
     }
 
     /// Has the caller set its timer. Only the first call does anything.
