@@ -1,8 +1,10 @@
 //! Keeps requests and responses in batches between a link and callers on another thread.
 //!
 //! A link to a peer runs on the node's thread. To wake a task of a runtime with a single thread costs a system call each time,
-//! unless that thread does it itself, so one task of the callers' runtime wakes all of them. And the node's thread would send
-//! each request as it comes, which splits the leader's writes, so one such task wakes the link's writer after the callers.
+//! unless that thread does it itself. So one task on the callers' runtime hands out all responses that have arrived together.
+//!
+//! The node's thread would send each request as it comes, and the leader would then write many small batches. So a task on the
+//! callers' runtime wakes the link's writer, after the other callers that are ready there have added their requests.
 
 use std::sync::Arc;
 
@@ -26,7 +28,7 @@ pub(crate) struct Callers {
 
 /// When the link's writer is woken for a request.
 pub(crate) enum Wake {
-    /// That was seen to for an earlier request.
+    /// The writer is woken for an earlier request, and sends this one too.
     Never,
     Now,
     /// When the tasks that are ready on this runtime have run.
@@ -72,7 +74,7 @@ impl Callers {
             self.wakes_writer = caller;
             return caller.and_then(|_| self.last.clone()).map_or(Wake::Now, Wake::After);
         }
-        // Another runtime may stand still.
+        // The runtime that is to wake the writer may stand still, so a caller elsewhere does not wait for it.
         if self.wakes_writer.take_if(|runtime| caller != Some(*runtime)).is_some() { Wake::Now } else { Wake::Never }
     }
 
