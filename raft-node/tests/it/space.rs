@@ -133,13 +133,23 @@ async fn without_free_inodes_puts_are_refused_and_the_nodes_go_on() {
     let client = cluster.client_with(|config| config.timeout = Duration::from_secs(30));
     client.put(b"key", b"value").await.unwrap();
     let others: Vec<_> = cluster.ids().into_iter().map(|id| disk_of(&cluster, id).join("other")).collect();
-    for folder in &others {
-        fs::create_dir(folder).unwrap();
-        assert!((0..300).any(|number| fs::File::create(folder.join(number.to_string())).is_err()));
+    others.iter().for_each(|folder| fs::create_dir(folder).unwrap());
+    let mut names = (0..).map(|number: u32| number.to_string());
+    // First so few that they count as a nearly full disk, and then none.
+    for left in [34, 0] {
+        for folder in &others {
+            while rustix::fs::statvfs(folder).unwrap().f_favail > left {
+                // The node may take the last one for a moment.
+                let _ = fs::File::create(folder.join(names.next().unwrap()));
+            }
+        }
+        has_health(address, "503", "inodes").await;
+        let (_, why) = fill(&client, 1_000_000).await;
+        assert!(why.contains("inodes"), "{why}");
+        for id in cluster.ids() {
+            assert!(!cluster.log(id).contains("the log is compacted"), "a flush needs inodes, and frees none");
+        }
     }
-    has_health(address, "503", "inodes").await;
-    let (_, why) = fill(&client, 1_000_000).await;
-    assert!(why.contains("inodes"), "{why}");
     assert!(client.get(b"key", Consistency::Linearizable).await.unwrap().is_some());
     others.iter().for_each(|folder| fs::remove_dir_all(folder).unwrap());
     writes_return(&client).await;

@@ -115,8 +115,8 @@ impl Monitor {
         let Ok((disk, needed)) = application.measure_disk(&findings.node.data_dir, status) else { return };
         let reserve = disk.reserve(needed);
         let room = disk.free.saturating_sub(reserve);
-        if disk.is_out_of_inodes() {
-            // To free space takes new files first.
+        if disk.scarce_inodes.is_some() {
+            // Freed bytes would give no room. And to free them takes new files, for which the last inodes may be gone.
             application.set_short_of_space(false);
         } else {
             self.free_space(raft, status, (room, reserve), now);
