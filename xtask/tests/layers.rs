@@ -45,7 +45,7 @@ fn runtime_imports_point_one_way() {
 fn cluster_imports_point_one_way() {
     check(
         "raft-node/cluster",
-        &["address", "disk", "miss", "route", "status", "members", "verify", "repair", "monitoring", "node"],
+        &["address", "disk", "route", "status", "members", "verify", "repair", "monitoring", "node"],
     );
 }
 
@@ -154,6 +154,8 @@ fn a_client_needs_no_rocksdb() {
     assert!(depends_on("raft-storage", "rocksdb"));
     assert!(!depends_on("raft-node-api", "rocksdb"));
     assert!(!depends_on("raft-node-client", "rocksdb"));
+    assert!(!depends_on("raft-node-remote", "rocksdb"));
+    assert!(!depends_on("raft-node-remote", "raft-node-runtime"));
 }
 
 #[test]

@@ -63,6 +63,8 @@ mod founding;
 mod kv;
 mod link;
 mod lookups;
+#[doc(hidden)]
+pub mod miss;
 mod nodes;
 mod peer_links;
 mod pending;

@@ -9,8 +9,6 @@
 pub mod address;
 #[doc(hidden)]
 pub mod disk;
-#[doc(hidden)]
-mod miss;
 
 #[doc(hidden)]
 pub mod route;
@@ -33,4 +31,4 @@ pub mod monitoring;
 pub mod node;
 
 #[doc(hidden)]
-pub use miss::Miss;
+pub use raft_node_client::miss::Miss;

@@ -1,6 +1,5 @@
 //! The way to the leader, which may be this node, and when a request that has failed is tried again.
 
-use std::fmt;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -8,12 +7,12 @@ use raft_core::NodeId;
 use raft_node_api::protocol::{Request, Response};
 use raft_node_api::sessions::Route;
 use raft_node_api::{Consistency, RequestError};
+pub use raft_node_client::miss::GivenUp;
+use raft_node_client::miss::{Miss, judge};
 use raft_node_client::{Dialler, Forwarder};
 use raft_node_runtime::{Raft, StartError};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout_at};
-
-use super::miss::{Miss, judge};
 
 /// The first pause between two attempts. It doubles up to the longest, which a failover may take in addition.
 const FIRST_PAUSE: Duration = Duration::from_millis(2);
@@ -59,28 +58,6 @@ impl Route for Attempts<'_> {
     async fn send(&self, command: Bytes) -> Result<Bytes, Miss> {
         let raft = &self.router.raft;
         self.ask_leader(&Request::Write { group: raft.group(), command }, raft).await
-    }
-}
-
-/// Why a request has ended without success.
-#[derive(Clone, Debug)]
-pub struct GivenUp {
-    /// Of the last attempt.
-    pub miss: Miss,
-    /// Whether there would have been another attempt, given time.
-    pub is_out_of_time: bool,
-    /// Why this node could not serve clients when the time was up, if it knew a reason.
-    not_ready: Option<String>,
-    /// Why an attempt may have an effect, if one may.
-    pub doubt: Option<String>,
-}
-
-impl fmt::Display for GivenUp {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match &self.not_ready {
-            Some(why) => write!(f, "{}; this node is not ready: {why}", self.miss),
-            None => self.miss.fmt(f),
-        }
     }
 }
 

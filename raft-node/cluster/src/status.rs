@@ -6,9 +6,8 @@ use std::time::Duration;
 use raft_core::{GroupId, NodeId};
 use raft_node_api::protocol::{FOUNDING_ID, NodeStatus, Request};
 use raft_node_client::Forwarder;
+use raft_node_client::miss::{Miss, judge};
 use tokio::time::Instant;
-
-use super::miss::{Miss, judge};
 
 /// Counters of a node with the key-value store: the number of its keys, once they are counted, and its size.
 pub const STORE_KEYS: &str = "store.keys";

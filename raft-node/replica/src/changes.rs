@@ -73,7 +73,7 @@ impl<A: Replicated> Changes<A> {
                 }
                 Next::Gap(resume_after) => {
                     self.position = resume_after;
-                    return Err(ReplicaError::Missed { resume_after });
+                    return Err(ReplicaError::missed(resume_after));
                 }
                 Next::Nothing if has_stopped => return Err(ReplicaError::Stopped),
                 Next::Nothing => {}
@@ -109,7 +109,7 @@ fn decode<A: Replicated>(item: &Item) -> Result<Change<A::Command, A::Reply>, Re
     let mut change = Change { index: item.index, time: item.time, command: None, reply: None };
     if item.payload != format::TICK {
         // The state machine has decoded the same bytes, so this fails only if decoding is not deterministic.
-        let missed = |_| ReplicaError::Missed { resume_after: item.index };
+        let missed = |_| ReplicaError::missed(item.index);
         change.command = Some(format::decode(format::COMMAND, &item.payload[..]).map_err(missed)?);
         change.reply = format::decode_reply(&item.reply).ok().map(|(_, reply)| reply);
     }

@@ -16,7 +16,7 @@ use raft_node_cluster::{Miss, status};
 use tokio::time::Instant;
 
 use super::error::ReplicaError;
-use super::route::{catch_up, fail};
+use super::route::catch_up;
 use super::shared::{OWN_ADDRESS, RESTORING, Shared, address_counter};
 
 /// How long a member may take to answer at its former address.
@@ -178,7 +178,7 @@ async fn change(router: &Router, step: &Step) -> Result<(), ReplicaError> {
             return if was_made { Ok(()) } else { Err(given_up.into()) };
         }
         // Another caller may have done the same meanwhile, and gone on. To add its voter as a learner would demote it.
-        let now = settled(attempts.aside()).await.map_err(|error| fail(attempts.doubt(), error))?;
+        let now = settled(attempts.aside()).await.map_err(|error| error.after(attempts.doubt()))?;
         if is_done(&now) {
             return Ok(());
         }

@@ -9,7 +9,6 @@ use tokio::time::timeout_at;
 
 use super::clock::{Clock, Stamping};
 use super::error::ReplicaError;
-use super::route::fail;
 
 /// Most commands in progress on one node, and so most sessions. The state machine keeps 10 000.
 const IN_PROGRESS: usize = 1024;
@@ -83,7 +82,7 @@ impl Pool {
             self.idle.lock().clear();
             // Another session would not recognise a copy that was applied in this one.
             if attempts.doubt().is_some() {
-                return Err(fail(attempts.doubt(), ReplicaError::Refused(refusal.to_string())));
+                return Err(ReplicaError::Refused(refusal.to_string()).after(attempts.doubt()));
             }
         }
     }

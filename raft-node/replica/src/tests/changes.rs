@@ -39,7 +39,7 @@ async fn a_reader_that_a_restore_has_passed_is_told_where_to_go_on() {
     follower.ready().await.unwrap();
     let (index, _) = follower.submit_with_index(Command::Note(2)).await.unwrap();
 
-    let Err(ReplicaError::Missed { resume_after }) = soon(changes.next()).await else { panic!("no gap") };
+    let Err(ReplicaError::Missed { resume_after, .. }) = soon(changes.next()).await else { panic!("no gap") };
     assert!(resume_after < index);
     assert_eq!(soon(changes.next()).await.unwrap().index, index);
 

@@ -1,11 +1,13 @@
-//! Why one attempt at a request has failed.
+//! Why one attempt at a forwarded request has failed, and why the request was given up.
 
+use std::fmt;
 use std::time::Duration;
 
 use bytes::Bytes;
 use raft_core::NodeId;
 use raft_node_api::protocol::Response;
-use raft_node_client::NoResponse;
+
+use crate::forward::NoResponse;
 
 /// Why one attempt has failed. Only after [`InDoubt`](Self::InDoubt) may it have an effect.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -46,8 +48,30 @@ pub enum Miss {
     InDoubt(String),
 }
 
+/// Why a request has ended without success.
+#[derive(Clone, Debug)]
+pub struct GivenUp {
+    /// Of the last attempt.
+    pub miss: Miss,
+    /// Whether there would have been another attempt, given time.
+    pub is_out_of_time: bool,
+    /// Why this node could not serve clients when the time was up, if it knew a reason.
+    pub not_ready: Option<String>,
+    /// Why an attempt may have an effect, if one may.
+    pub doubt: Option<String>,
+}
+
+impl fmt::Display for GivenUp {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match &self.not_ready {
+            Some(why) => write!(f, "{}; this node is not ready: {why}", self.miss),
+            None => self.miss.fmt(f),
+        }
+    }
+}
+
 /// What the response of `node` means for the attempt.
-pub(super) fn judge(node: NodeId, response: Result<Response, NoResponse>) -> Result<Bytes, Miss> {
+pub fn judge(node: NodeId, response: Result<Response, NoResponse>) -> Result<Bytes, Miss> {
     Err(match response {
         Ok(Response::Done(reply)) => return Ok(reply),
         Ok(Response::NotLeader { .. }) => Miss::NotLeader(node),

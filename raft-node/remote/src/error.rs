@@ -1,0 +1,73 @@
+//! Why a call has failed.
+
+use raft_core::LogIndex;
+use raft_node_client::miss::{GivenUp, Miss};
+
+/// Why a call of a `Replica` or a `Remote` has failed. What can be retried safely has been retried already.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum ReplicaError {
+    /// The timeout has passed: there was no leader, no majority or no room. The
+    /// command has no effect, and may be submitted again.
+    #[error("the cluster is not available: {0}")]
+    Unavailable(String),
+    /// The request cannot work, for example because the command is too large. The command has no effect.
+    #[error("refused: {0}")]
+    Refused(String),
+    /// This node has stopped, or is stopping. The command has no effect.
+    #[error("the node has stopped")]
+    Stopped,
+    /// The command has taken effect once, or may yet, or never will. To submit it again makes a second command.
+    #[error("the outcome is unknown, it may or may not take effect: {0}")]
+    OutcomeUnknown(String),
+    /// The command has taken effect, but its reply cannot be encoded or decoded; or the reply had to be sent again, and
+    /// was too long to be kept (16 KiB).
+    #[error("the command was applied, but its reply is lost: {0}")]
+    ReplyLost(String),
+    /// Only from `Leadership::submit`: the task's term is over. The command has no effect.
+    #[error("this node no longer leads in the task's term")]
+    NotLeader,
+    /// Only from `Changes::next`: the stream has a gap.
+    #[error("changes up to index {resume_after} were missed: the reader was too slow, or the node has not kept them")]
+    #[non_exhaustive]
+    Missed {
+        /// The stream goes on after this index.
+        resume_after: LogIndex,
+    },
+}
+
+impl ReplicaError {
+    /// Whether the command has taken effect, or may have. If not, it is safe to submit it again.
+    pub fn may_have_effect(&self) -> bool {
+        matches!(self, ReplicaError::OutcomeUnknown(_) | ReplicaError::ReplyLost(_))
+    }
+
+    #[doc(hidden)]
+    pub fn missed(resume_after: LogIndex) -> Self {
+        ReplicaError::Missed { resume_after }
+    }
+
+    /// The error with which a request ends, if its last attempt has ended with this one. `doubt` says why an earlier
+    /// attempt may have an effect.
+    ///
+    /// Invariant: once an attempt was in doubt, the request never ends with an error that rules out an effect.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn after(self, doubt: Option<&str>) -> Self {
+        match doubt {
+            Some(why) => ReplicaError::OutcomeUnknown(format!("{why}; then: {self}")),
+            None => self,
+        }
+    }
+}
+
+impl From<GivenUp> for ReplicaError {
+    fn from(given_up: GivenUp) -> Self {
+        let error = match given_up.miss {
+            Miss::Stopped => ReplicaError::Stopped,
+            _ if given_up.is_out_of_time => ReplicaError::Unavailable(given_up.to_string()),
+            _ => ReplicaError::Refused(given_up.to_string()),
+        };
+        error.after(given_up.doubt.as_deref())
+    }
+}
