@@ -15,9 +15,11 @@ pub mod kv;
 mod member;
 pub mod protocol;
 pub mod sessions;
+mod shard;
 mod state_machine;
 
 pub use consistency::Consistency;
 pub use member::MemberInfo;
 pub use raft_core::driver::RequestError;
+pub use shard::ShardId;
 pub use state_machine::{Cut, Replies, RestoreError, Staged, Stager, StateMachine, Work};

@@ -1,0 +1,51 @@
+//! The names of shards, and of their groups.
+
+use std::fmt;
+
+use raft_core::GroupId;
+use serde::{Deserialize, Serialize};
+
+/// The name of a shard. The application chooses it. The id of a deleted shard cannot be used again.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+pub struct ShardId(pub u32);
+
+impl ShardId {
+    /// In a request, this stands for the generation that the shard has now.
+    #[doc(hidden)]
+    pub const ANY_GENERATION: u32 = u32::MAX;
+
+    /// The Raft group of one generation of the shard. Generations count from 1, and a recovery begins a higher one.
+    pub fn group(self, generation: u32) -> GroupId {
+        GroupId(u64::from(generation) << 32 | u64::from(self.0))
+    }
+
+    /// What a caller names as the group if it does not know the generation.
+    #[doc(hidden)]
+    pub fn any_generation(self) -> GroupId {
+        self.group(Self::ANY_GENERATION)
+    }
+
+    /// The shard and the generation of a group. `None` for a group that is no shard, such as the home group.
+    pub fn of(group: GroupId) -> Option<(ShardId, u32)> {
+        let generation = (group.0 >> 32) as u32;
+        (generation > 0).then_some((ShardId(group.0 as u32), generation))
+    }
+}
+
+impl fmt::Display for ShardId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.0.fmt(f)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_group_names_its_shard_and_generation() {
+        assert_eq!(ShardId(7).group(2), GroupId(0x2_0000_0007));
+        assert_eq!(ShardId::of(ShardId(u32::MAX).group(1)), Some((ShardId(u32::MAX), 1)));
+        assert_eq!(ShardId::of(GroupId::FIRST), None);
+    }
+}
