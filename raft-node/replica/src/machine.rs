@@ -299,9 +299,11 @@ impl<A: Application> StateMachine for Machine<A> {
     }
 
     fn apply(&mut self, entries: &Entries, replies: &mut Replies) -> Result<(), Failure> {
-        self.recorded = self.shared.feed.begin(entries.last_index().unwrap_or_default());
-        let shared = self.state.clone();
-        let mut state = shared.write();
+        let shared = self.shared.clone();
+        let _in_call = shared.work.begin_call();
+        self.recorded = shared.feed.begin(entries.last_index().unwrap_or_default());
+        let lock = self.state.clone();
+        let mut state = lock.write();
         self.apply_to(&mut state, entries, replies).inspect_err(|_| *state = None)?;
         drop(state);
         if let Some(recorded) = self.recorded.take() {
@@ -327,6 +329,7 @@ impl<A: Application> StateMachine for Machine<A> {
 
     fn persist(&mut self) -> Result<(), Failure> {
         if self.durable < self.progress.applied {
+            let _in_call = self.shared.work.begin_call();
             let mut state = self.state.write();
             let app = state.as_mut().ok_or(Failure::Gone)?;
             attempt("sync", || app.sync())?;
@@ -336,6 +339,7 @@ impl<A: Application> StateMachine for Machine<A> {
     }
 
     fn cut(&mut self) -> Result<Option<Box<dyn Cut>>, Failure> {
+        let _in_call = self.shared.work.begin_call();
         let head = [format::version_head(self.progress.required_version), self.sessions.encode_table()].concat();
         let state = self.state.read().as_ref().ok_or(Failure::Gone)?.snapshot();
         let head = [stamp::snapshot_head(self.progress.time), head].concat();

@@ -38,6 +38,10 @@ impl Application for Observer {
         self.shared.work.is_at(Work::Checksum)
     }
 
+    fn is_at_work(&self) -> bool {
+        self.shared.work.is_in_call()
+    }
+
     fn counters(&self) -> Vec<(&'static str, u64)> {
         self.shared.counters()
     }

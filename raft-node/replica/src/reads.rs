@@ -21,7 +21,11 @@ pub(super) async fn read<A: Application, T>(
     }
     loop {
         work.ended().await;
+        // If all readers blocked for a long transaction, the runtime's other tasks would not run, the probes among them.
+        let is_call_long = work.call_duration().is_some_and(|duration| duration >= BLOCKS_FOR);
+        let turn = if is_call_long { Some(work.turn.lock().await) } else { None };
         if let Some(state) = state.try_read_for(BLOCKS_FOR) {
+            drop(turn);
             return run(&state);
         }
         tokio::task::yield_now().await;

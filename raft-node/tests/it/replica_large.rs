@@ -208,6 +208,34 @@ async fn verify_outlasts_its_timeout_and_no_node_looks_dead_while_commands_wait_
     tokio::join!(node.verify(), probes).0.unwrap();
 }
 
+#[tokio::test]
+async fn a_node_is_alive_during_a_long_transaction_however_many_reads_wait() {
+    let (site, gates) = (Site::new(1), Arc::<Gates>::default());
+    let monitored = builder(&gates, true).metrics("127.0.0.1:0".parse().unwrap());
+    let node = site.place(monitored, 1, &[1]).start().await.unwrap();
+    let port = node.metrics_address().unwrap();
+    node.submit(deposit(1)).await.unwrap();
+    let closed = gates.apply.close();
+    let (submitted, reads) = tokio::join!(node.submit(deposit(2)), async {
+        gates.apply.holds(1).await;
+        // If each of them blocked the thread for a moment, the gate's timeout would pass before the probe is answered.
+        let mut reads = tokio::task::JoinSet::new();
+        for reader in std::iter::repeat_n(node.clone(), 20_000) {
+            reads.spawn(async move { reader.read_stale_async(|_| ()).await });
+        }
+        tokio::task::yield_now().await;
+        let answer = get(port, "/livez").await;
+        assert!(answer.contains(" 200 "), "{answer}");
+        let answer = get(port, "/readyz").await;
+        assert!(answer.contains(" 503 "), "{answer}");
+        drop(closed);
+        reads.join_all().await
+    });
+    submitted.unwrap();
+    assert!(reads.iter().all(Result::is_ok));
+    node.shutdown().await.unwrap();
+}
+
 /// Counts the checksums that are computed of it.
 #[derive(Default, Serialize, Deserialize)]
 struct Counted {

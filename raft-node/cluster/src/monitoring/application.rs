@@ -55,6 +55,12 @@ pub trait Application: Send + Sync {
         false
     }
 
+    /// Whether it is in a call for which reads wait, such as a transaction. However long that takes, the node is alive:
+    /// a restart would only begin the call anew.
+    fn is_at_work(&self) -> bool {
+        false
+    }
+
     /// Says so if an alarm for lack of space refuses its writes.
     fn alarm(&self) -> Option<String> {
         None

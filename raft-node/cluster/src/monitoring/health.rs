@@ -16,7 +16,7 @@ use crate::status;
 pub(super) const ANSWER_WITHIN: Duration = Duration::from_secs(2);
 /// The same for a serializable read. That is more, since a node that fails it may be killed.
 const ALIVE_WITHIN: Duration = Duration::from_secs(7);
-/// How soon a probe that waits for its read notices that a checksum has begun.
+/// How soon a probe that waits for its read notices that the read need not be waited for.
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
 /// What a probe asks of a node.
@@ -151,15 +151,20 @@ impl Health {
     }
 
     /// Tries a read. A read that waits for a [checksum](super::Application::computes_checksum) counts as served.
+    /// A stale read, which only asks whether the node is alive, counts as served during any
+    /// [work](super::Application::is_at_work) of the application.
     async fn read(&self, consistency: Consistency, limit: Duration, failure: &str) -> Result<(), String> {
-        let checksum_begins = async {
-            while !self.findings.node.application.computes_checksum() {
+        let application = &self.findings.node.application;
+        let is_excused =
+            || application.computes_checksum() || (consistency == Consistency::Stale && application.is_at_work());
+        let excused = async {
+            while !is_excused() {
                 tokio::time::sleep(CHECK_INTERVAL).await;
             }
         };
         tokio::select! {
             biased;
-            () = checksum_begins => Ok(()),
+            () = excused => Ok(()),
             answer = in_time(self.raft.read(Bytes::new(), consistency), limit, failure) => answer.map(drop),
         }
     }
