@@ -31,4 +31,7 @@ pub mod monitoring;
 pub mod node;
 
 #[doc(hidden)]
+pub mod backups;
+
+#[doc(hidden)]
 pub use raft_node_client::miss::Miss;

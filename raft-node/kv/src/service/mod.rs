@@ -5,7 +5,6 @@
 
 mod admission;
 mod auth;
-mod backups;
 mod budget;
 mod changes;
 mod decoded;
@@ -29,7 +28,6 @@ use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::time::{Duration, SystemTime};
 
 pub use admission::{ALARM, Rules};
-use backups::Backups;
 use budget::Budget;
 use bytes::Bytes;
 pub use changes::Changes;
@@ -41,6 +39,7 @@ use raft_core::NodeId;
 use raft_node_api::{Consistency, protocol};
 use raft_node_client::Forwarder;
 use raft_node_cluster::Miss;
+use raft_node_cluster::backups::Backups;
 use raft_node_cluster::disk::Disk;
 use raft_node_cluster::route::{Attempts, LONGEST_PAUSE, Policy, Proposer, Repeat, Router};
 use raft_node_runtime::Raft;

@@ -1,4 +1,4 @@
-//! Sends backups at the native port. Each comes from a view of the store, as fast as its client asks for the pieces, and
+//! Sends backups at the native port. Each comes from a view of the state, as fast as its client asks for the pieces, and
 //! needs no file.
 
 use std::collections::BTreeMap;
@@ -10,13 +10,12 @@ use std::time::{Duration, Instant, SystemTime};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use raft_core::GroupId;
 use raft_node_api::Consistency;
 use raft_node_api::protocol::{BackupPiece, Request, Response};
 use raft_node_runtime::{Raft, SnapshotError, View, write_backup};
 use tokio::sync::{Semaphore, oneshot};
 
-use super::leader::FutureResponse;
+use crate::node::FutureResponse;
 
 /// Bytes of a piece, except for the last.
 const PIECE: usize = 1 << 20;
@@ -24,7 +23,7 @@ const PIECE: usize = 1 << 20;
 const MAX_BACKUPS: usize = 4;
 /// Most requests in progress. Each gets a piece, so this limits the memory for a client that sends many at once.
 const MAX_REQUESTS: usize = 4 * MAX_BACKUPS;
-/// A backup is given up if its client asks for no further piece for so long, because a view keeps the store's old files on
+/// A backup is given up if its client asks for no further piece for so long, because a view keeps the state's old files on
 /// the disk. Also the time that the node has to catch up before a backup begins.
 const TIMEOUT: Duration = Duration::from_secs(30);
 const BUSY: Response = Response::Busy { retry_after: Duration::from_millis(100) };
@@ -32,13 +31,13 @@ const BUSY: Response = Response::Busy { retry_after: Duration::from_millis(100) 
 /// The name of a client, and the id that it has given its backup.
 type Key = (String, u64);
 
-/// The backups in progress.
-pub(super) struct Backups {
+/// The backups of one group that are in progress.
+pub struct Backups {
     /// The way to the thread of each. `None` once the node stops.
     threads: Mutex<Option<BTreeMap<Key, Sender<Ask>>>>,
     requests: Arc<Semaphore>,
     /// When this node last sent a whole backup, at any port.
-    pub(super) last_sent: Mutex<Option<SystemTime>>,
+    pub last_sent: Mutex<Option<SystemTime>>,
 }
 
 /// A request for the piece with this number.
@@ -59,8 +58,11 @@ impl Default for Backups {
 
 impl Backups {
     /// Carries out a request for a backup that was admitted. `None` for any other request.
-    pub(super) fn handle(self: &Arc<Self>, raft: &Raft, client: &str, request: &Request) -> Option<FutureResponse> {
-        let &Request::Backup { group: GroupId::FIRST, piece } = request else { return None };
+    pub fn handle(self: &Arc<Self>, raft: &Raft, client: &str, request: &Request) -> Option<FutureResponse> {
+        let piece = match request {
+            Request::Backup { group, piece } if *group == raft.group() => *piece,
+            _ => return None,
+        };
         let permit = self.requests.clone().try_acquire_owned();
         let (backups, raft, key) = (self.clone(), raft.clone(), (client.to_owned(), piece.backup));
         Some(Box::pin(async move {
@@ -70,7 +72,7 @@ impl Backups {
     }
 
     /// Gives up all backups. A node does not stop before their views are dropped.
-    pub(super) fn stop(&self) {
+    pub fn stop(&self) {
         self.threads.lock().take();
     }
 
