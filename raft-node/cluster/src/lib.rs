@@ -14,6 +14,8 @@ pub mod disk;
 pub mod route;
 #[doc(hidden)]
 pub mod status;
+#[doc(hidden)]
+pub mod trouble;
 
 #[doc(hidden)]
 pub mod members;

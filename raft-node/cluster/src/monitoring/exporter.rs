@@ -35,6 +35,7 @@ use super::findings::Findings;
 use super::health::{ANSWER_WITHIN, Cause, Health, Unhealthy, in_time};
 use super::page::{self, Page};
 use super::probes::{self, Probe};
+use super::shards::Overview;
 use super::status::{counters, links};
 use super::voters::tolerated_failures;
 use crate::status::{APP_REQUIRED_VERSION, APP_VERSION, DIGEST_INDEX, STORE_BYTES, STORE_KEYS, agreed_time_offset};
@@ -149,7 +150,7 @@ pub async fn metrics(findings: &Findings, format: Exposition) -> Result<String, 
     let status = status_in_time(&raft).await?;
     let NodeStatus { mut metrics, not_ready, .. } = describe(findings, &raft, &status);
     metrics.insert("ready".to_owned(), u64::from(not_ready.is_empty()));
-    Ok(format.convert(render(status, metrics, waits(&raft), &*findings.node.application)))
+    Ok(format.convert(render(status, metrics, waits(&raft), &*findings.node.application, findings.overview())))
 }
 
 /// What `raft-node status` would be told. It takes no connection, so it works with an expired certificate, too.
@@ -280,10 +281,11 @@ async fn respond(request: Request<Incoming>, node: &Node) -> Response<Full<Bytes
         Ok(text) => (StatusCode::OK, kind, text),
         Err(why) => (StatusCode::SERVICE_UNAVAILABLE, PLAIN, format!("{why}\n")),
     };
+    let troubles = || node.findings.overview().map(|overview| overview.lines()).unwrap_or_default();
     let (code, kind, text) = match request.uri().path() {
         "/" => {
             let own = node.status().await.and_then(|status| Ok((node.running()?, status)));
-            (StatusCode::OK, HTML, node.page.render(own, request.uri().query()).await)
+            (StatusCode::OK, HTML, node.page.render(own, node.findings.overview(), request.uri().query()).await)
         }
         "/metrics" => {
             let format = Exposition::accepted(request.headers());
@@ -292,7 +294,13 @@ async fn respond(request: Request<Incoming>, node: &Node) -> Response<Full<Bytes
         "/health" => match (node.ready(request.uri().query()).await, node.health_document) {
             (found @ Ok(()), Some(document)) => (StatusCode::OK, JSON, document(&found)),
             (found @ Err(_), Some(document)) => (StatusCode::SERVICE_UNAVAILABLE, JSON, document(&found)),
-            (found, None) => answer(PLAIN, found.map(|()| "ready\n".to_owned()).map_err(|unhealthy| unhealthy.why)),
+            // A shard in trouble does not fail this probe, or a load balancer would take the other shards away, too.
+            (Ok(()), None) => (StatusCode::OK, PLAIN, format!("ready\n{}", troubles())),
+            (Err(unhealthy), None) => answer(PLAIN, Err(unhealthy.why)),
+        },
+        "/health/shards" if node.findings.shards.get().is_some() => match troubles() {
+            troubles if troubles.is_empty() => (StatusCode::OK, PLAIN, "sound\n".to_owned()),
+            troubles => (StatusCode::SERVICE_UNAVAILABLE, PLAIN, troubles),
         },
         _ => match Probe::of(request.uri()) {
             Some(probe) => {
@@ -311,12 +319,21 @@ async fn respond(request: Request<Incoming>, node: &Node) -> Response<Full<Bytes
     response
 }
 
-fn render(status: Status, counters: BTreeMap<String, u64>, waits: Waits, application: &dyn Application) -> String {
+fn render(
+    status: Status,
+    counters: BTreeMap<String, u64>,
+    waits: Waits,
+    application: &dyn Application,
+    shards: Option<Overview>,
+) -> String {
     let mut registry = Registry::default();
     application.register_unprefixed(&mut registry, &status, &counters);
     let own = registry.sub_registry_with_prefix("raft");
     application.register(own);
     own.register_collector(Box::new(Figures { status, counters, waits }));
+    if let Some(overview) = shards {
+        own.register_collector(Box::new(overview));
+    }
     let mut text = String::new();
     // Writing to a string does not fail.
     let _ = text::encode(&mut text, &registry);
@@ -431,7 +448,7 @@ mod tests {
         let times = [("app.clock_ns", 4_000_000_000), ("app.time_ns", 1_500_000_000)];
         let counters = counters.into_iter().chain(times).map(|(key, value)| (key.to_owned(), value));
         let waits = [("log_sync_seconds", "", Arc::default()), ("commit_seconds", "", Arc::default())];
-        let text = render(core.status(), counters.collect(), waits, &Nothing);
+        let text = render(core.status(), counters.collect(), waits, &Nothing, None);
         for line in [
             "raft_voters 2",
             "raft_agreed_time_offset_seconds -2.5",

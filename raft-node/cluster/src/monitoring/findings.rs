@@ -10,6 +10,7 @@ use raft_node_runtime::{Checks, Raft};
 use tokio::sync::watch;
 
 use super::application::Application;
+use super::shards::{Overview, Shards};
 use crate::disk::Disk;
 use crate::repair::Repair;
 
@@ -64,12 +65,23 @@ pub struct Findings {
     pub(super) node: Node,
     /// There once the node runs.
     pub(super) raft: OnceLock<Raft>,
+    /// There once a node with shards has opened its map.
+    pub(super) shards: OnceLock<Arc<dyn Shards>>,
     pub(super) last: Mutex<Look>,
 }
 
 impl Findings {
     pub fn new(node: Node) -> Arc<Self> {
-        Arc::new(Findings { node, raft: OnceLock::new(), last: Mutex::default() })
+        Arc::new(Findings { node, raft: OnceLock::new(), shards: OnceLock::new(), last: Mutex::default() })
+    }
+
+    /// Has the node's `shards` monitored, too.
+    pub fn add_shards(&self, shards: Arc<dyn Shards>) {
+        self.shards.get_or_init(|| shards);
+    }
+
+    pub(super) fn overview(&self) -> Option<Overview> {
+        self.shards.get().map(|shards| shards.overview())
     }
 
     pub(super) fn problems(&self) -> Problems {

@@ -13,6 +13,8 @@ mod leaders;
 pub mod names;
 pub mod text;
 
+mod shards;
+
 mod findings;
 mod voters;
 
@@ -36,4 +38,5 @@ pub use findings::{Findings, Node};
 pub use health::{Cause, Health, Unhealthy};
 pub use leaders::separate_leaders;
 pub use monitor::Monitor;
+pub use shards::{Overview, Shards};
 pub use status::with_findings;

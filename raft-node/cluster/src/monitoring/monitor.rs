@@ -2,6 +2,7 @@
 //! better.
 
 mod certificate;
+mod free_space;
 mod slow_disk;
 
 use std::convert::Infallible;
@@ -14,6 +15,7 @@ use raft_node_runtime::Raft;
 use tokio::task::JoinHandle;
 
 use self::certificate::Certificate;
+use self::free_space::Space;
 use self::slow_disk::{SlowDisk, Totals};
 use super::findings::{Findings, Problems};
 use super::text::size;
@@ -28,12 +30,6 @@ const IDLE_INTERVAL: Duration = Duration::from_secs(1);
 const IDLE_AFTER: Duration = Duration::from_secs(2);
 /// Pause after an attempt to hand over that has failed. Each attempt delays writes for a moment.
 const HAND_OVER_AGAIN_AFTER: Duration = Duration::from_secs(3);
-/// Least time between two compactions of the log on a disk that is short of space.
-const COMPACT_AGAIN_AFTER: Duration = Duration::from_secs(1);
-/// A compaction removes the snapshots before it. A new one is kept for a backup for so long, while there is any room.
-const SNAPSHOT_STAYS: Duration = Duration::from_mins(10);
-/// Without any room, a new snapshot stays only until a backup that follows at once has opened it.
-const SNAPSHOT_STAYS_WITHOUT_ROOM: Duration = Duration::from_secs(10);
 
 pub struct Monitor {
     /// The node's configured priority as a leader, and whether it is lowered to 0.
@@ -48,10 +44,10 @@ pub struct Monitor {
     /// The report that is sent next.
     report: Option<Report>,
     handing_over: Option<JoinHandle<()>>,
-    /// When the log was last compacted for lack of space, and what was applied then.
-    compacted: Option<(Instant, LogIndex)>,
-    /// How many snapshots have been made, and until when the last one is kept.
-    snapshots: (u64, Instant),
+    /// As of the last look. `None` while no space is to be freed.
+    space: Option<Space>,
+    home_space: free_space::OfGroup,
+    shards_space: free_space::OfShards,
 }
 
 impl Monitor {
@@ -67,8 +63,9 @@ impl Monitor {
             slow_disk: SlowDisk::default(),
             report: None,
             handing_over: None,
-            compacted: None,
-            snapshots: (0, Instant::now()),
+            space: None,
+            home_space: free_space::OfGroup::default(),
+            shards_space: free_space::OfShards::default(),
         }
     }
 
@@ -83,6 +80,12 @@ impl Monitor {
             // Otherwise the node is ending.
             if let Ok(status) = raft.status().await {
                 self.look(raft, &status);
+            }
+            if let Some(shards) = self.findings.shards.get() {
+                shards.set_fit_to_lead(!self.priority.1);
+                if let Some(space) = self.space.take() {
+                    self.shards_space.free(|| shards.copies(), space).await;
+                }
             }
             let is_idle = self.resting.1.elapsed() >= IDLE_AFTER;
             // A leader admits writes by the reports of the others, so those must be fresh as soon as there are entries.
@@ -119,7 +122,9 @@ impl Monitor {
             // Freed bytes would give no room. And to free them takes new files, for which the last inodes may be gone.
             application.set_short_of_space(false);
         } else {
-            self.free_space(raft, status, (room, reserve), now);
+            let space = *self.space.insert(Space { room, reserve });
+            application.set_short_of_space(space.is_short());
+            self.home_space.free(raft, status, space, now);
         }
 
         let last = self.report.unwrap_or(Report { can_serve: true, room, clock, is_healthy: true, syncs: None });
@@ -204,28 +209,6 @@ impl Monitor {
     fn connections(raft: &Raft) -> Option<String> {
         let limit = raft.metrics().net.as_ref()?.refuses_clients()?;
         Some(format!("no client can connect: all {limit} connections have a request in progress"))
-    }
-
-    /// Has what is deleted or applied removed from store and log, well before the `room` beyond the `reserve` is used up.
-    fn free_space(&mut self, raft: &Raft, status: &Status, (room, reserve): (u64, u64), now: Instant) {
-        self.findings.node.application.set_short_of_space(room < reserve);
-        let made = raft.metrics().snapshots.snapshot().made;
-        if made > self.snapshots.0 {
-            self.snapshots = (made, now + SNAPSHOT_STAYS);
-        }
-        let is_needed = room == 0 || room < reserve && now >= self.snapshots.1;
-        let is_due =
-            |(at, applied): (Instant, LogIndex)| now >= at + COMPACT_AGAIN_AFTER && status.applied_index > applied;
-        if is_needed && status.applied_index > status.log_start.index && self.compacted.is_none_or(is_due) {
-            self.compacted = Some((now, status.applied_index));
-            raft.compact_log();
-        }
-        // A compaction removes a snapshot only after a later entry, and puts that are refused make none.
-        raft.remove_spare_snapshots(match room {
-            0 => SNAPSHOT_STAYS_WITHOUT_ROOM,
-            _ if room < reserve => SNAPSHOT_STAYS,
-            _ => Duration::MAX,
-        });
     }
 
     /// With its usual priority, a node that has handed over might get the leadership back at once. So that is lowered,

@@ -9,6 +9,7 @@ use raft_node_runtime::server::Service;
 use raft_node_runtime::{Checks, Metrics, Raft};
 
 use super::findings::Findings;
+use super::shards::LOCAL_TROUBLES;
 use crate::repair::Repair;
 use crate::status::{DIFFERS_FROM, DIGEST_INDEX, STORE_QUOTA};
 
@@ -45,6 +46,9 @@ pub(super) fn counters(metrics: &Metrics, findings: &Findings) -> Counters {
     };
     of_application.into_iter().for_each(|(name, value)| add(name, value));
     findings.node.repair.iter().flat_map(Repair::counters).for_each(|(name, value)| add(name, value));
+    if let Some(overview) = findings.overview() {
+        add(LOCAL_TROUBLES, overview.local_troubles as u64);
+    }
     let authorities =
         [findings.node.tls.borrow().authority_valid_until(), findings.node.application.authority_valid_until()];
     if let Some(end) = authorities.into_iter().flatten().min() {

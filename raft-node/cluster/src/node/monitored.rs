@@ -10,7 +10,7 @@ use tokio::net::TcpListener;
 use tokio::sync::Notify;
 
 use super::ClusterNode;
-use crate::monitoring::{self, Application, Findings, Monitor};
+use crate::monitoring::{self, Application, Findings, Monitor, Shards};
 
 pub(super) struct Monitored {
     findings: Arc<Findings>,
@@ -30,6 +30,13 @@ impl ClusterNode {
         };
         let monitored = Monitored { findings: Findings::new(node), is_stopping: Arc::default() };
         self.monitored.get_or_init(|| monitored).findings.clone()
+    }
+
+    /// Has the monitor look after these `shards`, too, if the node has one.
+    pub fn monitor_shards(&self, shards: Arc<dyn Shards>) {
+        if let Some(monitored) = self.monitored.get() {
+            monitored.findings.add_shards(shards);
+        }
     }
 
     /// Serves the `findings` over plain HTTP until the node is closed, and returns where.

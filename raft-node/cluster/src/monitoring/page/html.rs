@@ -44,6 +44,9 @@ impl Frame<'_> {
             section #verdict .(class(worst)) {
                 h1 { (verdict) }
                 p { (summary(survey)) }
+                @if let Some(it) = &survey.shards {
+                    p { "Shards: " (it.shards) ". This node runs " (it.copies) ", and leads " (it.leaders) "." }
+                }
             }
             @if !problems.is_empty() {
                 h2 { "What is wrong" }

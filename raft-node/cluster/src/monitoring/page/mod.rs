@@ -20,6 +20,7 @@ pub(super) use self::recent::RECORD_EVERY;
 use self::recent::{Recent, Sample};
 use self::survey::Surveyor;
 use super::findings::Node;
+use super::shards::Overview;
 
 /// The page's HTTP headers. The policy lets a browser load nothing and run nothing. The connection is closed, so that
 /// open browsers do not take up those that probes need.
@@ -47,12 +48,17 @@ impl Page {
     }
 
     /// The page, from this node with its status, or the reason why there is no status. `query` is that of the request.
-    pub(super) async fn render(&self, own: Result<(Raft, NodeStatus), String>, query: Option<&str>) -> String {
+    pub(super) async fn render(
+        &self,
+        own: Result<(Raft, NodeStatus), String>,
+        shards: Option<Overview>,
+        query: Option<&str>,
+    ) -> String {
         let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default().as_secs();
         let frame = Frame { cluster: &self.cluster, id: self.id, now, is_paused: query == Some(html::PAUSED) };
         match own {
             Ok((raft, own)) => {
-                let survey = self.surveyor.survey(raft, own).await;
+                let survey = self.surveyor.survey(raft, own, shards).await;
                 frame.of_cluster(&survey, &self.recent.lock().charts(Instant::now()))
             }
             Err(why) => frame.without_status(&why),

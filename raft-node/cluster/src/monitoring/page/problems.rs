@@ -11,6 +11,7 @@ use raft_node_runtime::Advice;
 use super::survey::Survey;
 use super::words::{self, counter};
 use crate::monitoring::leaders::separate_leaders;
+use crate::monitoring::shards::{LOCAL_TROUBLES, sentence};
 use crate::monitoring::text::{lacks, size};
 use crate::status::agreed_time_offset;
 
@@ -72,8 +73,10 @@ pub(super) fn find(survey: &Survey, now: u64) -> Vec<Problem> {
             found.extend(authority(it, now));
             found.extend(clock(it));
             found.extend(slow_disk(it));
+            found.extend(copies(survey, it));
         }
     }
+    found.extend(shards(survey));
     found.sort_by_key(|problem| Reverse(problem.severity));
     found
 }
@@ -114,6 +117,30 @@ fn two_voters(survey: &Survey) -> Option<Problem> {
         what: "The cluster has only two voters. If either fails, writes stop.".to_owned(),
         remedy: format!("Unless a third one is being repaired, add one with {}.", survey.advice.add_member(&"ID")),
     })
+}
+
+fn shards(survey: &Survey) -> Vec<Problem> {
+    let Some(overview) = &survey.shards else { return Vec::new() };
+    let named = overview.worst.iter().map(|(shard, trouble)| Problem {
+        severity: if trouble.is_outage() { Severity::Critical } else { Severity::Warning },
+        node: trouble.is_local().then_some(survey.own.node),
+        what: sentence(*shard, trouble),
+        remedy: trouble.remedy().to_owned(),
+    });
+    let rest = overview.rest().map(|what| Problem {
+        severity: Severity::Warning,
+        node: None,
+        what,
+        remedy: "`Shards::troubles` lists them all.".to_owned(),
+    });
+    named.chain(rest).collect()
+}
+
+/// Only a node itself knows what is wrong with its copies of shards.
+fn copies(survey: &Survey, status: &NodeStatus) -> Option<Problem> {
+    let (id, troubles) = (status.node, counter(status, LOCAL_TROUBLES));
+    let what = format!("Node {id} has trouble with {troubles} of its copies of shards.");
+    (troubles > 0 && id != survey.own.node).then(|| Problem::warning(id, what, "Its own page names them."))
 }
 
 fn no_answer(survey: &Survey, id: NodeId) -> Problem {

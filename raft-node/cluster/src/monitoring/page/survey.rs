@@ -15,6 +15,7 @@ use tokio::sync::Mutex;
 use tokio::time::Instant;
 
 use crate::Miss;
+use crate::monitoring::shards::Overview;
 use crate::status::fetch;
 
 /// How long a member may take to answer.
@@ -31,6 +32,8 @@ pub(super) struct Survey {
     pub(super) others: Answers,
     /// That of this node. The others are taken to be started in the same way.
     pub(super) advice: &'static dyn Advice,
+    /// As this node sees them, if it has shards.
+    pub(super) shards: Option<Overview>,
 }
 
 impl Survey {
@@ -84,7 +87,7 @@ pub(super) struct Surveyor {
 }
 
 impl Surveyor {
-    pub(super) async fn survey(&self, raft: Raft, own: NodeStatus) -> Survey {
+    pub(super) async fn survey(&self, raft: Raft, own: NodeStatus, shards: Option<Overview>) -> Survey {
         let advice = raft.advice();
         let others = own.members.iter().filter(|(id, _)| **id != own.node);
         let addresses: BTreeMap<_, _> = others.map(|(id, member)| (*id, member.address.clone())).collect();
@@ -100,7 +103,7 @@ impl Surveyor {
             answers
         });
         // It fails only when the process ends.
-        Survey { own, others: asking.await.unwrap_or_default(), advice }
+        Survey { own, others: asking.await.unwrap_or_default(), advice, shards }
     }
 }
 

@@ -24,7 +24,12 @@ fn healthy() -> Survey {
         lags: [1, 3].into_iter().filter(|_| id == 2).map(|id| (NodeId(id), Lag::default())).collect(),
         ..NodeStatus::default()
     };
-    Survey { own: status(1), others: [2, 3].map(|id| (NodeId(id), Ok(status(id)))).into(), advice: Default::default() }
+    Survey {
+        own: status(1),
+        others: [2, 3].map(|id| (NodeId(id), Ok(status(id)))).into(),
+        advice: Default::default(),
+        shards: None,
+    }
 }
 
 fn node(survey: &mut Survey, id: u64) -> &mut NodeStatus {

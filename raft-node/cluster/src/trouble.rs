@@ -1,0 +1,126 @@
+//! What can be wrong with a shard, and what an operator does about it.
+
+use std::fmt;
+
+use raft_core::NodeId;
+
+/// What a node has found to be wrong with a shard.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Trouble {
+    /// The node is in touch with no majority of the shard's voters.
+    NoMajority {
+        /// The voters that it is not in touch with.
+        missing: Vec<NodeId>,
+    },
+    /// The node's copy has known no leader for several election timeouts.
+    NoLeader,
+    /// The node's copy has stopped, or cannot be opened, for this reason.
+    Failed(String),
+    /// The node's copy runs, but one of its snapshots is damaged.
+    DamagedSnapshot(String),
+    /// The shard serves, with fewer voters than it should have.
+    TooFewCopies {
+        /// The voters that the node is in touch with, itself included.
+        running: usize,
+        /// The copies that the map asks for.
+        wanted: usize,
+    },
+    /// The shard's voters are not those that the map asks for. That has lasted long, or a new voter is out of touch.
+    StuckMove {
+        /// The nodes that the map asks for.
+        wanted: Vec<NodeId>,
+    },
+    /// The node keeps a copy of a shard that the map does not have.
+    Unlisted,
+    /// The node keeps a copy from before the shard was recovered.
+    SetAside,
+}
+
+impl Trouble {
+    /// All values of [`kind`](Self::kind), the worst first.
+    #[doc(hidden)]
+    pub const KINDS: [&str; 8] = [
+        "no_majority",
+        "no_leader",
+        "failed",
+        "damaged_snapshot",
+        "too_few_copies",
+        "stuck_move",
+        "unlisted",
+        "set_aside",
+    ];
+
+    /// The place of its kind in [`KINDS`](Self::KINDS).
+    #[doc(hidden)]
+    pub fn rank(&self) -> usize {
+        match self {
+            Trouble::NoMajority { .. } => 0,
+            Trouble::NoLeader => 1,
+            Trouble::Failed(_) => 2,
+            Trouble::DamagedSnapshot(_) => 3,
+            Trouble::TooFewCopies { .. } => 4,
+            Trouble::StuckMove { .. } => 5,
+            Trouble::Unlisted => 6,
+            Trouble::SetAside => 7,
+        }
+    }
+
+    /// Its name in the metrics, such as `no_leader`.
+    pub fn kind(&self) -> &'static str {
+        Self::KINDS[self.rank()]
+    }
+
+    /// Whether the shard takes no commands, as far as this node can tell.
+    pub fn is_outage(&self) -> bool {
+        matches!(self, Trouble::NoMajority { .. } | Trouble::NoLeader)
+    }
+
+    /// Whether it concerns the node's own copy. Other nodes do not know of such a trouble.
+    #[doc(hidden)]
+    pub fn is_local(&self) -> bool {
+        !matches!(self, Trouble::NoMajority { .. } | Trouble::TooFewCopies { .. } | Trouble::StuckMove { .. })
+    }
+
+    /// What an operator can do. Calls stand between backticks.
+    pub fn remedy(&self) -> &'static str {
+        match self {
+            Trouble::NoMajority { .. } => {
+                "Start those nodes, or check the network. Only if their disks are lost for good, call `Shards::recover`."
+            }
+            Trouble::NoLeader => "See what the nodes with its other copies say.",
+            Trouble::Failed(_) | Trouble::DamagedSnapshot(_) => {
+                "Mend the cause. Then call `Shards::repair_copy` at this node, which rebuilds the copy from the others."
+            }
+            Trouble::TooFewCopies { .. } => {
+                "Start the nodes that are down. For a lost one, call `Shards::replace_node`."
+            }
+            Trouble::StuckMove { .. } => {
+                "Check that these nodes run and have free space, or choose another with `Shards::move_copy`."
+            }
+            Trouble::Unlisted => {
+                "The map may be older than the copy. Keep the files until you know where they are from."
+            }
+            Trouble::SetAside => {
+                "It may hold commands that the recovery has lost. `Shards::discard_older_copies` at this node deletes it."
+            }
+        }
+    }
+}
+
+/// Completes a sentence that begins with the name of the shard.
+impl fmt::Display for Trouble {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let list = |nodes: &[NodeId]| nodes.iter().map(NodeId::to_string).collect::<Vec<_>>().join(", ");
+        match self {
+            Trouble::NoMajority { missing } => write!(f, "has no majority without the nodes {}", list(missing)),
+            Trouble::NoLeader => f.write_str("has no leader"),
+            Trouble::Failed(why) => write!(f, "has stopped at this node: {why}"),
+            Trouble::DamagedSnapshot(why) => write!(f, "has a damaged snapshot at this node: {why}"),
+            Trouble::TooFewCopies { running, wanted } => write!(f, "has only {running} of its {wanted} copies"),
+            Trouble::StuckMove { wanted } => write!(f, "does not finish its move to the nodes {}", list(wanted)),
+            Trouble::Unlisted => f.write_str("is unknown to the map, but this node has a copy"),
+            Trouble::SetAside => f.write_str("has a copy at this node from before its recovery"),
+        }
+    }
+}
