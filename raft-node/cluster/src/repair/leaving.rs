@@ -1,13 +1,16 @@
 //! The first half of a repair: the node has itself removed.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use raft_core::GroupId;
 use raft_node_api::protocol::{MemberChange, NodeStatus, Response};
 use raft_node_client::Dialler;
 use tokio::time::{Instant, sleep};
 
 use super::cause::Cause;
+use super::groups::{self, Departure};
 use super::peers::Peers;
 use super::plan::{self, Leave, Obstacle};
 use super::record::Phase;
@@ -16,6 +19,13 @@ use super::{files, place};
 
 /// How long a node waits for a healthy majority. Then it ends, so that a person hears of it.
 const PATIENCE: Duration = Duration::from_secs(20);
+
+/// How far a node has come with its shards. It leaves them first, since only a member of the home group may ask for that.
+struct Shards {
+    to_leave: BTreeSet<GroupId>,
+    /// Whether each was found to work without this node.
+    are_checked: bool,
+}
 
 impl Repair {
     /// For a node that has stopped, or has not started, for this `cause`. After `Ok`, its next start
@@ -43,10 +53,15 @@ impl Repair {
         tracing::error!(cause = cause.to_string(), "the node is to be repaired, if a majority works without it");
         let (mut peers, mut end) = (Peers::new(dialler, &self.0.dir, record.addresses)?, Instant::now() + PATIENCE);
         let mut was_queued = false;
+        let stored = groups::stored(&self.0.dir).map_err(|error| format!("cannot list its shards: {error}"))?;
+        let mut shards = Shards { to_leave: stored, are_checked: false };
         loop {
             files::check(&self.0.dir, cause)?;
-            match self.try_to_leave(&mut peers, runs).await {
+            let shards_before = shards.to_leave.len();
+            match self.try_to_leave(&mut peers, &mut shards, runs).await {
                 Ok(()) => return Ok(()),
+                // The time that the shards have taken does not count against the home group.
+                Err(Obstacle::Passing(_)) if shards.to_leave.len() < shards_before => end = Instant::now() + PATIENCE,
                 Err(Obstacle::Passing(_)) if Instant::now() < end => {}
                 Err(Obstacle::Passing(why) | Obstacle::Final(why)) => return Err(why),
                 Err(Obstacle::Queued(why)) => {
@@ -60,16 +75,30 @@ impl Repair {
         }
     }
 
-    async fn try_to_leave(&self, peers: &mut Peers, runs: bool) -> Result<(), Obstacle> {
+    async fn try_to_leave(&self, peers: &mut Peers, shards: &mut Shards, runs: bool) -> Result<(), Obstacle> {
         loop {
             let record = self.record();
             let leader = peers.leader(record.seen).await?;
-            let (phase, is_done) = match plan::leave(&record, &leader, runs)? {
-                Leave::Ask(former) => {
-                    let request = place::request(record.id, record.identity.unwrap_or_default(), former.votes);
-                    self.reserve(peers, &leader, request).await?;
-                    (Phase::Leaving(former), false)
-                }
+            let step = plan::leave(&record, &leader, runs)?;
+            let others = leader.members.keys().copied().filter(|id| *id != record.id).collect();
+            let departure = Departure { id: record.id, forwarder: &peers.forwarder, others, timeout: PATIENCE };
+            // A repair that one shard blocks is to cost the other shards no copy, and the other nodes no place.
+            if !shards.are_checked {
+                departure.check(&shards.to_leave).await.map_err(Obstacle::Final)?;
+                shards.are_checked = true;
+            }
+            if let Leave::Ask(former) = &step {
+                let request = place::request(record.id, record.identity.unwrap_or_default(), former.votes);
+                self.reserve(peers, &leader, request).await?;
+            }
+            if !shards.to_leave.is_empty() {
+                departure.leave(&shards.to_leave).await.map_err(Obstacle::Final)?;
+                shards.to_leave.clear();
+                // The leader's status is old by now.
+                continue;
+            }
+            let (phase, is_done) = match step {
+                Leave::Ask(former) => (Phase::Leaving(former), false),
                 Leave::Done(former) => {
                     (Phase::Moving(files::new_folder(&self.0.dir, record.count.saturating_add(1)), Some(former)), true)
                 }

@@ -18,7 +18,7 @@ use crate::status;
 const TIMEOUT: Duration = Duration::from_secs(2);
 
 pub(super) struct Peers {
-    forwarder: Forwarder,
+    pub(super) forwarder: Forwarder,
     addresses: BTreeMap<NodeId, String>,
 }
 

@@ -4,7 +4,7 @@ use std::fs::{self, File};
 use std::io;
 use std::path::{Path, PathBuf};
 
-use raft_core::{LogId, LogIndex, Term};
+use raft_core::{GroupId, LogId, LogIndex, Term};
 
 use super::file::FileHeader;
 use super::removal::remove;
@@ -51,6 +51,11 @@ pub(crate) fn kind_of(file: &Path) -> Option<Kind> {
     }
     let kinds = [("snapshot", Kind::Snapshot), ("part", Kind::Part), ("damaged-snapshot", Kind::Damaged)];
     kinds.into_iter().find(|(prefix, _)| parse(prefix, name).is_some()).map(|(_, kind)| kind)
+}
+
+/// The group whose snapshots are in this `folder`, which is inside that of the first group.
+pub(crate) fn group_of(folder: &Path) -> Option<GroupId> {
+    folder.file_name()?.to_str()?.strip_prefix("group-")?.parse().ok().map(GroupId)
 }
 
 /// The last index of a snapshot, from the name of its file or part file.

@@ -16,7 +16,7 @@ use crate::base::damage::Damage;
 use crate::base::divergence::Divergence;
 use crate::base::error::{Fatal, StartError};
 use crate::base::layout::{self, LOG, Layout, MARK, SNAPSHOTS};
-use crate::snapshot::names::{kind_of, sync_dir};
+use crate::snapshot::names::{group_of, kind_of, sync_dir};
 
 /// Time between two checks that the directory is still there.
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
@@ -99,7 +99,7 @@ pub fn move_own(dir: &Path, name: &str, to: &Path) -> io::Result<()> {
     DirBuilder::new().recursive(true).mode(0o700).create(&target)?;
     sync_dir(to)?;
     for entry in fs::read_dir(&source)?.collect::<io::Result<Vec<_>>>()? {
-        if kind_of(&entry.path()).is_some() {
+        if kind_of(&entry.path()).is_some() || group_of(&entry.path()).is_some() {
             rename_new(&entry.path(), &target.join(entry.file_name()))?;
         }
     }
@@ -221,6 +221,16 @@ mod tests {
         assert_eq!(mode(&shared), 0o755);
         Layout { kept: &["notes.txt"], ..Layout::default() }.prepare(&shared).unwrap();
         assert_eq!(mode(&shared), 0o700);
+    }
+
+    #[test]
+    fn the_snapshots_of_all_groups_are_moved_and_the_folders_of_others_are_not() {
+        let [dir, to] = [(); 2].map(|()| tempfile::tempdir().unwrap());
+        for name in ["group-7", "group-photos"] {
+            fs::create_dir_all(dir.path().join(SNAPSHOTS).join(name)).unwrap();
+        }
+        move_own(dir.path(), SNAPSHOTS, to.path()).unwrap();
+        assert!(to.path().join("snapshots/group-7").exists() && dir.path().join("snapshots/group-photos").exists());
     }
 
     #[test]
