@@ -10,7 +10,7 @@ use tokio::runtime::Handle;
 use crate::quic::config::{Limits, NetSettings};
 use crate::quic::congestion::CongestionControl;
 use crate::quic::dial::{self, ANY_NODE, Dial};
-use crate::quic::endpoint::dialling;
+use crate::quic::endpoint::{certified_name, dialling};
 use crate::quic::endpoints::Endpoints;
 use crate::quic::error::{DialError, NetError};
 use crate::quic::fallback::Fallback;
@@ -18,6 +18,7 @@ use crate::quic::{founding, mtu, statement};
 use crate::tls::explain::explain;
 use crate::tls::hosts::Statement;
 use crate::tls::identity::{ALPN_CLIENT, ALPN_FORWARD, TlsIdentity};
+use crate::tls::names::CertifiedName;
 use crate::wire::founding::Stated;
 
 /// Smallest flow control window of a stream with replies, in bytes.
@@ -172,6 +173,20 @@ impl ClientEndpoint {
         let connection = connected.unwrap_or_else(|| Err(DialError::NoAddress(address.to_owned())))?;
         founding::state(&connection, self.founding, self.limits.handshake_timeout).await;
         Ok(connection)
+    }
+
+    /// The name in the certificate of whoever is at `address`, if our authority has signed that certificate. Nothing is
+    /// sent but the handshake.
+    ///
+    /// # Errors
+    /// As for [`connect`](Self::connect). The node in the error means nothing.
+    #[doc(hidden)]
+    pub async fn name_at(&self, address: &str) -> Result<Option<CertifiedName>, DialError> {
+        // Does not fail: this endpoint's own settings were made of the same certificate.
+        let Ok(any_node) = self.tls.client_config_for_any_node() else { return Ok(None) };
+        let endpoint = ClientEndpoint { config: ClientConfig::new(any_node), ..self.clone() };
+        let connection = endpoint.connect(NodeId(1), address).await?;
+        Ok(certified_name(&connection).ok())
     }
 
     /// Asks who is at `address`, between nodes whose certificates name hosts. This node's cluster does not matter.

@@ -1,4 +1,4 @@
-//! Verifies a server's certificate without its name, for a node that does not know whom it will find at an address.
+//! Verifies a server's certificate without its name, for a caller that does not know whom it will find at an address.
 
 use std::sync::Arc;
 

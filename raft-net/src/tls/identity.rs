@@ -482,13 +482,22 @@ impl TlsIdentity {
         Ok(Arc::new(ByName { from_files, from_secret: from_secret.own_client_config(alpn)? }))
     }
 
+    /// For a client that does not know which node it will find at an address.
+    pub(crate) fn client_config_for_any_node(&self) -> Result<Arc<QuicClientConfig>, TlsError> {
+        self.dialling_config(ALPN_CLIENT, true)
+    }
+
     fn own_client_config(&self, alpn: &[u8]) -> Result<Arc<QuicClientConfig>, TlsError> {
+        self.dialling_config(alpn, alpn == ALPN_INQUIRY && self.hosts.is_none())
+    }
+
+    fn dialling_config(&self, alpn: &[u8], accepts_any_name: bool) -> Result<Arc<QuicClientConfig>, TlsError> {
         let own = self.used_as(Use::Client);
         let mut config = rustls::ClientConfig::builder_with_provider(Arc::new(provider()))
             .with_protocol_versions(&[&rustls::version::TLS13])?
             .with_root_certificates(self.roots.clone())
             .with_client_auth_cert(own.chain.clone(), own.key.clone_key())?;
-        if alpn == ALPN_INQUIRY && self.hosts.is_none() {
+        if accepts_any_name {
             let algorithms = provider().signature_verification_algorithms;
             config.dangerous().set_certificate_verifier(Arc::new(AnyName { roots: self.roots.clone(), algorithms }));
         }

@@ -57,12 +57,17 @@ impl ClientConfig {
         }
     }
 
-    pub(crate) fn validate(&self) -> Result<(), Error> {
+    pub(crate) fn validate_certificate(&self) -> Result<(), Error> {
         if let PeerIdentity::Node(id) = self.tls.name().identity {
             return Err(Error::Config(format!(
                 "the certificate is that of node {id}, but a client needs a client's: `raft-node cert client` makes one"
             )));
         }
+        Ok(())
+    }
+
+    pub(crate) fn validate(&self) -> Result<(), Error> {
+        self.validate_certificate()?;
         if self.nodes.is_empty() {
             return Err(Error::Config("a client needs the address of at least one node".into()));
         }

@@ -178,9 +178,17 @@ impl Forwarder {
         self.current().with_timeout(timeout)
     }
 
+    /// Moves a [patient](Client::patient) client to the present connections, if these have been made anew.
+    pub fn renew(&self, client: &mut Client) {
+        let current = self.current();
+        if !Arc::ptr_eq(&current.inner.nodes, &client.inner.nodes) {
+            *client = current.patient(client.group_id(), client.timeout());
+        }
+    }
+
     /// The port from which nodes are dialled.
     pub fn port(&self) -> Option<u16> {
-        self.current().inner.nodes.endpoint().local_addr().ok().map(|address| address.port())
+        self.current().port()
     }
 
     /// Closes the dialled connections.

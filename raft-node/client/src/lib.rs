@@ -56,6 +56,7 @@ mod backup;
 mod conditions;
 mod config;
 mod delivery;
+mod discovery;
 mod error;
 mod failure;
 mod forward;
@@ -66,6 +67,7 @@ mod lookups;
 #[doc(hidden)]
 pub mod miss;
 mod nodes;
+mod patient;
 mod peer_links;
 mod pending;
 mod reach;
@@ -89,6 +91,8 @@ use raft_node_api::sessions::{Route, has_expired};
 use tokio::time::Instant;
 
 pub use config::ClientConfig;
+#[doc(hidden)]
+pub use discovery::NotFound;
 pub use error::{Complaints, Error, Missing};
 #[doc(hidden)]
 pub use forward::{Dialler, Forwarder, NoResponse};
@@ -138,6 +142,8 @@ struct Inner {
     is_searching: AtomicBool,
     timeout: Duration,
     attempt_timeout: Duration,
+    /// See [`Client::patient`].
+    is_patient: bool,
     session: Option<Session>,
     /// See [`Client::repeated`].
     repeated: AtomicU64,
@@ -165,6 +171,7 @@ impl Inner {
             is_searching,
             timeout,
             attempt_timeout,
+            is_patient: false,
             session,
             repeated,
             conditions,
@@ -206,6 +213,10 @@ impl Client {
     /// [`Error::Config`]: no nodes, an unknown one to read from, not a client's certificate, or no socket to be had.
     pub fn new(config: ClientConfig) -> Result<Self, Error> {
         config.validate()?;
+        Self::of(config)
+    }
+
+    fn of(config: ClientConfig) -> Result<Self, Error> {
         let ClientConfig { nodes, tls, timeout, attempt_timeout, silence_timeout, sessions, read_from, .. } = config;
         let mut nodes = Nodes::new(nodes, &tls, attempt_timeout, silence_timeout)?;
         nodes.accept_responses_up_to(config.max_answer_bytes);

@@ -239,6 +239,14 @@ impl Nodes {
         (places.learned, places.heard_of) = (Some(address), None);
     }
 
+    /// Notes that the node was found at an address that the user has given.
+    pub(crate) fn configure(&self, node: NodeId, address: String) {
+        let mut slots = self.lock();
+        let mut places = slots.entry(node).or_insert_with(|| Slot::new(node, None)).places();
+        places.configured = Some(address);
+        places.heard_of = None;
+    }
+
     /// Like [`add`](Self::add), but the address before stays in use until the node is reached at this one.
     pub(crate) fn relocate(&self, node: NodeId, address: String) {
         if let Some(slot) = self.lock().get(&node) {

@@ -27,6 +27,9 @@ const TIME_TO_DIAL: Duration = Duration::from_secs(1);
 /// answer the outcome would be unknown, although nothing was done.
 const TIME_TO_ANSWER: Duration = Duration::from_millis(500);
 
+/// When a patient client repeats a command after a refusal that may pass.
+const REFUSED_FOR: Duration = Duration::from_millis(20);
+
 /// What became of one attempt.
 pub(crate) enum Attempt {
     Response(Response),
@@ -90,7 +93,8 @@ impl Purpose {
     /// The time of an attempt that begins at `start`, if that of the request lasts until `end`.
     pub(crate) fn attempt_span(self, client: &Client, start: Instant, end: Instant) -> Span {
         // To give up a write that is in the log gains nothing. The link finds out whether the node is alive.
-        let own = start.checked_add(client.inner.attempt_timeout).filter(|_| !self.is_patient);
+        let own =
+            start.checked_add(client.inner.attempt_timeout).filter(|_| !self.is_patient && !client.inner.is_patient);
         Span { start, end: own.map_or(end, |own| own.min(end)) }
     }
 
@@ -252,15 +256,11 @@ impl Search {
                 client.turn_from(node);
                 self.again(client)
             }
-            Response::Busy { retry_after } => {
-                self.saw_leader = true;
-                self.nodes.0.insert(node, "is busy".into());
-                self.tries = 0;
-                // The next attempt may take as long as this one, so that time cannot be spent on waiting.
-                let least = TIME_TO_ANSWER.min((self.span.end - self.span.start) / 4);
-                let left = self.span.left().saturating_sub(self.asked_at.elapsed().max(least));
-                let wait = self.patience.after_busy(retry_after, left, rand::random());
-                wait.map_or(Verdict::GiveUp, Verdict::AgainAfter)
+            Response::Busy { retry_after } => self.again_after(retry_after, node, "is busy".into()),
+            Response::Refused { later: true, why }
+                if client.inner.is_patient && self.copies == Copies::AreRecognised =>
+            {
+                self.again_after(REFUSED_FOR, node, why)
             }
             Response::TooLarge { size, limit } => Verdict::Failed(Error::TooLarge { size, limit }),
             Response::Refused { later, why } => Verdict::Failed(Error::ChangeRefused { later, why }),
@@ -283,6 +283,18 @@ impl Search {
                 self.again(client)
             }
         }
+    }
+
+    /// The same node again, which has refused the request for now.
+    fn again_after(&mut self, retry_after: Duration, node: NodeId, why: String) -> Verdict {
+        self.saw_leader = true;
+        self.nodes.0.insert(node, why);
+        self.tries = 0;
+        // The next attempt may take as long as this one, so that time cannot be spent on waiting.
+        let least = TIME_TO_ANSWER.min((self.span.end - self.span.start) / 4);
+        let left = self.span.left().saturating_sub(self.asked_at.elapsed().max(least));
+        let wait = self.patience.after_busy(retry_after, left, rand::random());
+        wait.map_or(Verdict::GiveUp, Verdict::AgainAfter)
     }
 
     /// Turns the error of the last attempt into that of the request. If an earlier copy may have taken effect, the

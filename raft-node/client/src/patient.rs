@@ -1,0 +1,57 @@
+//! The client below a `Remote`, which keeps its sessions itself.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use raft_core::GroupId;
+use tokio::time::Instant;
+
+use crate::search::Copies;
+use crate::span::Span;
+use crate::{Client, Error, Inner};
+
+#[doc(hidden)]
+impl Client {
+    /// A client of `group` over the same connections. Its reads wait for a node as long as the node is alive, and
+    /// [`write_in_session`](Self::write_in_session) waits out refusals that may pass.
+    #[must_use]
+    pub fn patient(&self, group: GroupId, timeout: Duration) -> Client {
+        let plain = Inner::new(group, self.inner.nodes.clone(), timeout, self.inner.attempt_timeout, None, []);
+        if let Some(node) = self.preferred() {
+            plain.contact.set(node);
+        }
+        Client { inner: Arc::new(Inner { is_patient: true, ..plain }) }
+    }
+
+    /// When a request that begins now runs out of time.
+    pub fn deadline(&self) -> Instant {
+        self.span().end
+    }
+
+    /// Sends a command whose copies the state machine recognises, until `end`. Beside the reply, returns why an earlier
+    /// copy may have been applied, if one may.
+    ///
+    /// # Errors
+    /// Only [`Error::OutcomeUnknown`] and [`Error::BadAnswer`] leave open what happened.
+    pub async fn write_in_session(&self, command: Bytes, end: Instant) -> Result<(Bytes, Option<String>), Error> {
+        self.run_write(command, Copies::AreRecognised, until(end)).await
+    }
+
+    /// Sends a command that does no harm if it is applied several times, until `end`.
+    ///
+    /// # Errors
+    /// See [`Error`].
+    pub async fn write_harmless(&self, command: Bytes, end: Instant) -> Result<Bytes, Error> {
+        Ok(self.run_write(command, Copies::AreHarmless, until(end)).await?.0)
+    }
+
+    /// The UDP port from which nodes are dialled.
+    pub fn port(&self) -> Option<u16> {
+        self.inner.nodes.endpoint().local_addr().ok().map(|address| address.port())
+    }
+}
+
+fn until(end: Instant) -> Span {
+    Span { start: Instant::now().min(end), end }
+}
