@@ -2,6 +2,7 @@
 
 use raft_core::LogIndex;
 use raft_node_client::miss::{GivenUp, Miss};
+use raft_node_client::{Error, NotFound};
 
 /// Why a call of a `Replica` or a `Remote` has failed. What can be retried safely has been retried already.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -59,6 +60,25 @@ impl ReplicaError {
             None => self,
         }
     }
+
+    /// The failure of a request that may take effect.
+    pub(crate) fn of_write(error: Error) -> Self {
+        match error {
+            Error::OutcomeUnknown { why } => ReplicaError::OutcomeUnknown(why),
+            Error::BadAnswer(_) => ReplicaError::OutcomeUnknown(error.to_string()),
+            _ => Self::of_read(error),
+        }
+    }
+
+    /// The failure of a request without an effect.
+    pub(crate) fn of_read(error: Error) -> Self {
+        match error {
+            Error::Timeout { .. } | Error::OutcomeUnknown { .. } => ReplicaError::Unavailable(error.to_string()),
+            Error::ChangeRefused { later: true, why } => ReplicaError::Unavailable(why),
+            Error::BadRequest(why) | Error::ChangeRefused { why, .. } => ReplicaError::Refused(why),
+            _ => ReplicaError::Refused(error.to_string()),
+        }
+    }
 }
 
 impl From<GivenUp> for ReplicaError {
@@ -69,5 +89,11 @@ impl From<GivenUp> for ReplicaError {
             _ => ReplicaError::Refused(given_up.to_string()),
         };
         error.after(given_up.doubt.as_deref())
+    }
+}
+
+impl From<NotFound> for ReplicaError {
+    fn from(NotFound { why, is_final }: NotFound) -> Self {
+        if is_final { ReplicaError::Refused(why) } else { ReplicaError::Unavailable(why) }
     }
 }

@@ -1,8 +1,38 @@
-//! What a `Replica` and its clients share. It needs no RocksDB.
+//! [`Remote`], the typed client of a cluster of `Replica`s. It needs no RocksDB.
+//!
+//! A `Remote` is no member of the cluster, and keeps no state. Its commands take effect exactly once, also across
+//! failovers and lost connections, and each [error](ReplicaError) says whether the command may have taken effect. It
+//! needs the application's types, but not the application.
+//!
+//! ```no_run
+//! use raft_node_remote::{Remote, TlsIdentity};
+//!
+//! # async fn example() -> Result<(), Box<dyn std::error::Error>> {
+//! // A counter: a command is a number to add, and the only query asks for the sum.
+//! let tls = TlsIdentity::load("ca.pem".as_ref(), "client-web.pem".as_ref(), "client-web.key".as_ref())?;
+//! let counter = Remote::<u64, u64, (), u64>::connect(["10.0.0.1:7401"], tls).await?;
+//! let sum = counter.submit(2).await?;
+//! assert!(counter.query(()).await? >= sum);
+//! # Ok(())
+//! # }
+//! ```
+//!
+//! The nodes decide with `ReplicaBuilder::serve_clients` what each client may do. `raft-node cert client` makes the
+//! certificate. The crates `raft-node` and `raft-node-replica` re-export all of this.
 #![forbid(unsafe_code)]
 
+// Each module imports only those above it.
 mod error;
 #[doc(hidden)]
 pub mod format;
+#[doc(hidden)]
+pub mod wire;
+
+mod sessions;
+
+mod remote;
 
 pub use error::ReplicaError;
+pub use raft_core::LogIndex;
+pub use raft_net::TlsIdentity;
+pub use remote::{Remote, RemoteOptions};

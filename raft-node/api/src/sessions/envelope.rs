@@ -13,7 +13,8 @@ pub(super) const MARK: [u8; 8] = *b"\xf5once\x9b\x17\xc2";
 
 /// What a session proposes. The encoding is postcard, behind the mark; variants are only ever appended: these bytes lie in logs on disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) enum Envelope<'a> {
+#[doc(hidden)]
+pub enum Envelope<'a> {
     /// Opens a session.
     Open,
     /// Has a command carried out, unless it was before.
@@ -28,7 +29,8 @@ pub(super) enum Envelope<'a> {
 
 /// What the proposer of an [`Envelope`] gets.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) enum Answer<'a> {
+#[doc(hidden)]
+pub enum Answer<'a> {
     /// The machine's reply to the command, when it was carried out.
     Reply(#[serde(with = "serde_bytes", borrow)] &'a [u8]),
     Refused(Refused),
@@ -39,7 +41,7 @@ pub(super) enum Answer<'a> {
 }
 
 impl<'a> Envelope<'a> {
-    pub(super) fn encode(&self) -> Bytes {
+    pub fn encode(&self) -> Bytes {
         encode(self, MARK.to_vec()).into()
     }
 
@@ -59,11 +61,11 @@ pub fn command_of(payload: &[u8]) -> Option<&[u8]> {
 }
 
 impl<'a> Answer<'a> {
-    fn encode(&self) -> Vec<u8> {
+    pub fn encode(&self) -> Vec<u8> {
         encode(self, Vec::new())
     }
 
-    pub(super) fn decode(reply: &'a [u8]) -> Option<Self> {
+    pub fn decode(reply: &'a [u8]) -> Option<Self> {
         decode(reply)
     }
 }

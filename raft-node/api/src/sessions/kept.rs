@@ -26,6 +26,10 @@ impl<R> Kept<R> {
         self.0.len()
     }
 
+    pub(super) fn highest_serial(&self) -> Option<u64> {
+        self.0.back().map(|(serial, _)| *serial)
+    }
+
     pub(super) fn get(&self, serial: u64) -> Option<&R> {
         self.find(serial).ok().map(|at| &self.0[at].1)
     }

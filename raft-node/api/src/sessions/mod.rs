@@ -13,7 +13,7 @@ mod session;
 mod table;
 
 #[doc(hidden)]
-pub use envelope::command_of;
+pub use envelope::{Answer, Envelope, command_of};
 pub use once::Once;
 #[doc(hidden)]
 pub use session::has_expired;

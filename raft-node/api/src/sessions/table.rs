@@ -228,6 +228,12 @@ impl<R: Serialize + DeserializeOwned> Sessions<R> {
         self.open.contains_key(&session)
     }
 
+    /// The highest serial number whose reply the session keeps.
+    #[doc(hidden)]
+    pub fn highest_serial(&self, session: u64) -> Option<u64> {
+        self.open.get(&session)?.replies.highest_serial()
+    }
+
     /// Ends the session with this id, if there is one.
     pub fn end(&mut self, session: u64) {
         if self.open.remove(&session).is_some() {

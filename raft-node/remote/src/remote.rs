@@ -1,0 +1,231 @@
+//! The typed client.
+
+use std::fmt;
+use std::marker::PhantomData;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+use raft_core::{GroupId, LogIndex};
+use raft_net::TlsIdentity;
+use raft_node_client::{Client, ClientConfig, Consistency, Forwarder};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use tokio::task::JoinSet;
+
+use crate::error::ReplicaError;
+use crate::sessions::Pool;
+use crate::{format, wire};
+
+/// The same as for a `Replica`: long enough for an election, and for the first start of a cluster.
+const TIMEOUT: Duration = Duration::from_secs(30);
+/// How long one attempt to connect to a node may take.
+const DIAL_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The settings for [`Remote::connect_with`].
+#[derive(Clone, Debug)]
+#[must_use]
+pub struct RemoteOptions {
+    timeout: Duration,
+    tcp_at_once: bool,
+}
+
+impl Default for RemoteOptions {
+    fn default() -> Self {
+        RemoteOptions { timeout: TIMEOUT, tcp_at_once: false }
+    }
+}
+
+impl RemoteOptions {
+    /// How long a call tries before it gives up. Default: 30 s.
+    pub fn timeout(self, timeout: Duration) -> Self {
+        RemoteOptions { timeout, ..self }
+    }
+
+    /// Whether to connect over TCP at once. By default TCP is tried only when UDP brings no answer.
+    pub fn tcp_at_once(self, tcp_at_once: bool) -> Self {
+        RemoteOptions { tcp_at_once, ..self }
+    }
+}
+
+/// A client of a cluster of `Replica`s that is no member. The nodes must have called `serve_clients`.
+///
+/// The parameters are the application's `Command` and `Reply`, and its `Query` and `Answer`. A client that sends no
+/// queries can leave out the last two.
+///
+/// Clones share the connections, which close when the last clone is dropped. Share one `Remote` among the tasks of a
+/// program: their calls then travel together. Calls wait through elections and lost connections, and give up after the
+/// [timeout](RemoteOptions::timeout).
+pub struct Remote<Command, Reply, Query = (), Answer = ()> {
+    inner: Arc<Inner>,
+    commands: PhantomData<fn(Command) -> Reply>,
+    queries: PhantomData<fn(Query) -> Answer>,
+}
+
+/// The parts of a client that do not depend on the application's types.
+struct Inner {
+    connections: Connections,
+    client: Mutex<Client>,
+    sessions: Pool,
+}
+
+/// Who keeps the addresses and connections up to date.
+#[derive(Clone)]
+enum Connections {
+    /// A task that follows the members. It ends when the set is dropped.
+    Own { _following: Arc<JoinSet<()>> },
+    /// The node within which this client runs.
+    OfNode(Forwarder),
+}
+
+impl<C, R, Q, A> Clone for Remote<C, R, Q, A> {
+    fn clone(&self) -> Self {
+        Remote { inner: self.inner.clone(), commands: PhantomData, queries: PhantomData }
+    }
+}
+
+impl<C, R, Q, A> fmt::Debug for Remote<C, R, Q, A> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Remote").field("nodes", &self.client().nodes()).finish_non_exhaustive()
+    }
+}
+
+impl<C, R, Q, A> Remote<C, R, Q, A> {
+    /// Connects to the cluster that has a node at one of the `addresses` (`host:port`), with a client's certificate.
+    ///
+    /// One address is enough: the client learns the members from that node, and follows their changes. Its tasks run on
+    /// the calling Tokio runtime, which needs I/O and timers.
+    ///
+    /// # Errors
+    /// [`ReplicaError::Unavailable`] if no node has answered in time. [`ReplicaError::Refused`] if waiting is of no use,
+    /// as with a certificate of another cluster.
+    pub async fn connect(
+        addresses: impl IntoIterator<Item = impl Into<String>>,
+        tls: TlsIdentity,
+    ) -> Result<Self, ReplicaError> {
+        Self::connect_with(addresses, tls, RemoteOptions::default()).await
+    }
+
+    /// Like [`connect`](Self::connect), with your own settings.
+    ///
+    /// # Errors
+    /// As for `connect`.
+    pub async fn connect_with(
+        addresses: impl IntoIterator<Item = impl Into<String>>,
+        tls: TlsIdentity,
+        options: RemoteOptions,
+    ) -> Result<Self, ReplicaError> {
+        let addresses: Vec<String> = addresses.into_iter().map(Into::into).collect();
+        let cluster = tls.name().cluster.clone();
+        let mut config = ClientConfig::new([].into(), tls);
+        config.timeout = options.timeout;
+        config.attempt_timeout = DIAL_TIMEOUT;
+        config.tcp_at_once = options.tcp_at_once;
+        let client = Client::find(&addresses, config).await?.patient(GroupId::FIRST, options.timeout);
+        let mut following = JoinSet::new();
+        following.spawn(client.clone().follow_members(addresses, cluster));
+        Ok(Self::new(Connections::Own { _following: Arc::new(following) }, client))
+    }
+
+    /// A client of `group` within a node, with the node's certificate and addresses.
+    #[doc(hidden)]
+    pub fn of_node(forwarder: Forwarder, group: GroupId, timeout: Duration) -> Self {
+        let client = forwarder.client(DIAL_TIMEOUT).patient(group, timeout);
+        Self::new(Connections::OfNode(forwarder), client)
+    }
+
+    /// A client of another group, over the same connections. Keep it: it has its own sessions, and knows its own leader.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn in_group(&self, group: GroupId) -> Self {
+        let client = self.client();
+        Self::new(self.inner.connections.clone(), client.patient(group, client.timeout()))
+    }
+
+    fn new(connections: Connections, client: Client) -> Self {
+        let inner = Inner { connections, client: Mutex::new(client), sessions: Pool::new() };
+        Remote { inner: Arc::new(inner), commands: PhantomData, queries: PhantomData }
+    }
+
+    /// The untyped client below.
+    #[doc(hidden)]
+    pub fn client(&self) -> Client {
+        let mut client = self.inner.client.lock();
+        if let Connections::OfNode(forwarder) = &self.inner.connections {
+            forwarder.renew(&mut client);
+        }
+        client.clone()
+    }
+
+    /// Has any node answer a read. Waits for a node as long as the node is alive.
+    pub(crate) async fn ask(&self, body: Bytes, consistency: Consistency) -> Result<Bytes, ReplicaError> {
+        self.client().read(body, consistency).await.map_err(ReplicaError::of_read)
+    }
+}
+
+impl<C: Serialize, R: DeserializeOwned, Q, A> Remote<C, R, Q, A> {
+    /// Has a command applied on all nodes, and returns the reply. With `Ok` it is on the disks of a majority, and has
+    /// taken effect exactly once. In any case it takes effect at most once.
+    ///
+    /// Commands that are in progress together are applied in any order. A client has up to 1024 of them, and more wait.
+    /// An encoded command may have 8 MiB, and 100 levels of nesting.
+    ///
+    /// Dropping the future is safe, but does not withdraw the command: that is like [`ReplicaError::OutcomeUnknown`].
+    ///
+    /// # Errors
+    /// See [`ReplicaError`], which says whether the command [may have an effect](ReplicaError::may_have_effect).
+    /// [`ReplicaError::Refused`] if this client may not submit it, or if it needs a version that a member lacks.
+    pub async fn submit(&self, command: C) -> Result<R, ReplicaError> {
+        Ok(self.submit_with_index(command).await?.1)
+    }
+
+    /// Like [`submit`](Self::submit), and also returns the index at which the command was applied.
+    ///
+    /// # Errors
+    /// As for `submit`.
+    pub async fn submit_with_index(&self, command: C) -> Result<(LogIndex, R), ReplicaError> {
+        let command = format::encode(format::COMMAND, &command)
+            .map_err(|why| ReplicaError::Refused(format!("the command cannot be encoded: {why}")))?;
+        let reply = self.inner.sessions.submit(&self.client(), &command).await?;
+        format::decode_reply(&reply).map_err(ReplicaError::ReplyLost)
+    }
+}
+
+impl<C, R, Q: Serialize, A: DeserializeOwned> Remote<C, R, Q, A> {
+    /// Has a node answer `query` from a state with every command that was acknowledged, to anybody, before the call. So
+    /// queries are linearizable.
+    ///
+    /// An encoded query may have 64 KiB, and its answer 32 MiB.
+    ///
+    /// # Errors
+    /// [`ReplicaError::Unavailable`], or [`ReplicaError::Refused`] if this client may not ask that, or the query fails.
+    pub async fn query(&self, query: Q) -> Result<A, ReplicaError> {
+        Ok(self.query_with_index(query).await?.1)
+    }
+
+    /// Like [`query`](Self::query), and also returns the index of the last entry in the state that was read.
+    ///
+    /// # Errors
+    /// As for `query`.
+    pub async fn query_with_index(&self, query: Q) -> Result<(LogIndex, A), ReplicaError> {
+        self.run_query(query, Consistency::Linearizable).await
+    }
+
+    /// Like [`query`](Self::query), but from whatever one member has applied, so it needs no majority. The answer may be
+    /// old, and older than the answer before.
+    ///
+    /// # Errors
+    /// As for `query`.
+    pub async fn query_stale(&self, query: Q) -> Result<A, ReplicaError> {
+        Ok(self.run_query(query, Consistency::Stale).await?.1)
+    }
+
+    async fn run_query(&self, query: Q, consistency: Consistency) -> Result<(LogIndex, A), ReplicaError> {
+        let body = format::encode(wire::QUERY, &query)
+            .map_err(|why| ReplicaError::Refused(format!("the query cannot be encoded: {why}")))?;
+        let answer = self.ask(body.into(), consistency).await?;
+        format::decode_reply(&answer)
+            .map_err(|why| ReplicaError::Refused(format!("the answer cannot be decoded: {why}")))
+    }
+}

@@ -1,0 +1,160 @@
+//! What a [`Remote`](crate::Remote) puts into the writes and reads of the client protocol.
+//!
+//! ```text
+//! write    SUBMIT | session, u64 LE | serial number, u64 LE | command
+//!          OPEN | command             asks for a session; the command is only shown, for the client's rights
+//!   done   the `Answer` of the sessions, which holds the reply
+//! read     QUERY | value
+//!   done   index of the state that was read, u64 LE | value
+//! ```
+//!
+//! None of these bytes is stored. The serving node decodes the command, and writes the log entry itself.
+
+use std::io::{self, Write};
+
+use bytes::Bytes;
+use raft_core::LogIndex;
+use raft_net::harmless;
+use serde::de::{DeserializeOwned, IgnoredAny};
+use serde::{Deserialize, Serialize};
+
+use crate::format;
+
+const SUBMIT: [u8; 4] = *b"\xf5rs1";
+const OPEN: [u8; 4] = *b"\xf5ro1";
+pub const QUERY: [u8; 4] = *b"\xf5rq1";
+/// What all tags begin with.
+const FAMILY: [u8; 2] = *b"\xf5r";
+
+/// Most levels of lists, maps, structs and variants in a client's value. Each level takes stack on every node.
+const DEEPEST: usize = 100;
+/// Longest answer to a query, in bytes.
+pub const ANSWER_BYTES: usize = 32 << 20;
+
+/// Whether a command or a query of the client protocol comes from a `Remote`.
+pub fn is_remote(body: &[u8]) -> bool {
+    body.starts_with(&FAMILY)
+}
+
+/// The place of a command in a client's session.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Place {
+    pub session: u64,
+    pub serial: u64,
+}
+
+/// The body of a write.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Submission<'a> {
+    /// `None` asks for a session, and nothing is applied.
+    pub place: Option<Place>,
+    pub command: &'a [u8],
+}
+
+impl<'a> Submission<'a> {
+    pub fn encode(&self) -> Bytes {
+        match self.place {
+            Some(Place { session, serial }) => {
+                [&SUBMIT[..], &session.to_le_bytes(), &serial.to_le_bytes(), self.command].concat().into()
+            }
+            None => [&OPEN, self.command].concat().into(),
+        }
+    }
+
+    pub fn decode(body: &'a [u8]) -> Option<Self> {
+        if let Some(command) = body.strip_prefix(&OPEN) {
+            return Some(Submission { place: None, command });
+        }
+        let (session, rest) = body.strip_prefix(&SUBMIT)?.split_first_chunk()?;
+        let (serial, command) = rest.split_first_chunk()?;
+        let place = Place { session: u64::from_le_bytes(*session), serial: u64::from_le_bytes(*serial) };
+        Some(Submission { place: Some(place), command })
+    }
+}
+
+/// Like [`format::decode`], for a client's bytes. A value that is nested too deeply would overflow the stack, which ends
+/// the process. The decoder's own limit does not count the variants of enums.
+pub fn decode_untrusted<T: DeserializeOwned>(tag: [u8; 4], bytes: &[u8]) -> Result<T, String> {
+    let value = bytes.strip_prefix(&tag).ok_or("it was not written by a `Remote` of this version")?;
+    let mut skimming = rmp_serde::Deserializer::from_read_ref(value);
+    skimming.set_max_depth(DEEPEST + 1);
+    match IgnoredAny::deserialize(&mut skimming) {
+        Ok(IgnoredAny) => format::decode(tag, bytes),
+        Err(rmp_serde::decode::Error::DepthLimitExceeded) => {
+            Err(format!("it is nested more than {DEEPEST} levels deep"))
+        }
+        Err(error) => Err(harmless(&error.to_string())),
+    }
+}
+
+/// The answer to a query that has read the state at `index`. [`format::decode_reply`] reads it.
+pub fn encode_answer<T: Serialize>(index: LogIndex, answer: &T) -> Result<Vec<u8>, String> {
+    let mut out = Limited { bytes: index.0.to_le_bytes().to_vec(), is_full: false };
+    match rmp_serde::encode::write_named(&mut out, answer) {
+        Ok(()) => Ok(out.bytes),
+        Err(_) if out.is_full => Err(format!("it has more than {ANSWER_BYTES} bytes")),
+        Err(error) => Err(harmless(&error.to_string())),
+    }
+}
+
+/// Takes [`ANSWER_BYTES`] at most.
+struct Limited {
+    bytes: Vec<u8>,
+    is_full: bool,
+}
+
+impl Write for Limited {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        if self.bytes.len() + bytes.len() > ANSWER_BYTES {
+            self.is_full = true;
+            return Err(io::ErrorKind::StorageFull.into());
+        }
+        self.bytes.extend_from_slice(bytes);
+        Ok(bytes.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_bytes_on_the_wire_stay_as_they_are() {
+        let place = Some(Place { session: 7, serial: 258 });
+        let cases: [(Submission, &[u8]); 2] = [
+            (Submission { place, command: b"c" }, b"\xf5rs1\x07\0\0\0\0\0\0\0\x02\x01\0\0\0\0\0\0c"),
+            (Submission { place: None, command: b"c" }, b"\xf5ro1c"),
+        ];
+        for (submission, bytes) in cases {
+            assert_eq!(submission.encode(), bytes);
+            assert_eq!(Submission::decode(bytes), Some(submission));
+            assert_eq!(Submission::decode(&bytes[..bytes.len() - 2]), None);
+        }
+        assert_eq!(encode_answer(LogIndex(3), &7).unwrap(), b"\x03\0\0\0\0\0\0\0\x07");
+    }
+
+    #[test]
+    fn a_value_that_would_overflow_the_stack_is_refused() {
+        #[derive(Debug, Deserialize)]
+        enum Chain {
+            E,
+            L(#[expect(dead_code)] Box<Chain>),
+        }
+        let nested = |depth| [&QUERY[..], &b"\x81\xa1L".repeat(depth), b"\xa1E"].concat();
+        assert!(decode_untrusted::<Chain>(QUERY, &nested(DEEPEST)).is_ok());
+        for depth in [DEEPEST + 1, 1_000_000] {
+            assert!(decode_untrusted::<Chain>(QUERY, &nested(depth)).unwrap_err().contains("nested"));
+        }
+    }
+
+    #[test]
+    fn an_answer_has_a_limit() {
+        let megabyte = "x".repeat(1 << 20);
+        assert!(encode_answer(LogIndex(1), &[&megabyte; 31]).is_ok());
+        assert!(encode_answer(LogIndex(1), &[&megabyte; 32]).unwrap_err().contains("more than"));
+    }
+}
