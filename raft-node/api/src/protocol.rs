@@ -594,6 +594,19 @@ impl Request {
         }
     }
 
+    /// Makes it a request for another group.
+    pub fn set_group(&mut self, other: GroupId) {
+        match self {
+            Request::Write { group, .. }
+            | Request::Read { group, .. }
+            | Request::Status { group }
+            | Request::Snapshot { group }
+            | Request::Backup { group, .. }
+            | Request::Transfer { group, .. }
+            | Request::Member { group, .. } => *group = other,
+        }
+    }
+
     /// Appends the request as a frame. `None` (and nothing appended) if it is longer than a frame can be (4 GiB).
     pub fn encode_to(&self, id: u64, out: &mut BytesMut) -> Option<()> {
         match self {

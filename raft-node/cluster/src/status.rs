@@ -41,9 +41,19 @@ pub const APP_CLOCK: &str = "app.clock_ns";
 /// The agreed time that an entry would get at the same moment, once the node has heard the clocks of a majority.
 pub const APP_TIME: &str = "app.time_ns";
 
-/// Asks `node` once for its status.
+/// Asks `node` once for its status, in its home group.
 pub async fn fetch(forwarder: &Forwarder, node: NodeId, end: Instant) -> Result<NodeStatus, Miss> {
-    let body = judge(node, forwarder.ask(node, &Request::Status { group: GroupId::FIRST }, end).await)?;
+    fetch_group(forwarder, node, GroupId::FIRST, end).await
+}
+
+/// Asks `node` once for its status in `group`.
+pub async fn fetch_group(
+    forwarder: &Forwarder,
+    node: NodeId,
+    group: GroupId,
+    end: Instant,
+) -> Result<NodeStatus, Miss> {
+    let body = judge(node, forwarder.ask(node, &Request::Status { group }, end).await)?;
     postcard::from_bytes(&body)
         .map_err(|error| Miss::Refused(format!("the status of node {node} cannot be decoded: {error}")))
 }

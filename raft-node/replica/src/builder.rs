@@ -1,8 +1,8 @@
 //! Starting a replica.
 
 use std::collections::BTreeMap;
-use std::fs::{self, File};
 use std::net::SocketAddr;
+use std::num::NonZero;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,50 +12,45 @@ use raft_net::{CongestionControl, Limits, PeerIdentity, TlsIdentity};
 use raft_node_cluster::node::{ClusterNode, Repairs, Settings};
 use raft_node_cluster::repair::{Cause, Repair};
 use raft_node_runtime::server::ServiceLimits;
-use raft_node_runtime::{Backup, Builder, Raft, SnapshotPolicy, StartError, Survivor, layout, prepare_data_dir};
+use raft_node_runtime::{Backup, Builder, Raft, SnapshotPolicy, StartError, Survivor, layout};
 use raft_storage::StoreOptions;
 use tokio::sync::watch;
 
 use super::advice::ForReplica;
 use super::app::App;
 use super::checksums::Mode;
-use super::disk::{AppError, DiskApp, FolderLock, OnDisk};
+use super::disk::{AppError, DiskApp, OnDisk};
 use super::handle::{Node, Replica};
-use super::machine::{Failure, Machine, check_time, check_version};
+use super::machine::Machine;
 use super::marker::Marker;
 #[cfg(feature = "monitoring")]
 use super::observer::Observer;
-use super::readers::joined;
+use super::opener::{Opener, blocking};
 use super::replicated::{Replicated, State};
-use super::service::ReplicaService;
-use super::sessions::Pool;
+use super::settings::ReplicaSettings;
 use super::shared::Shared;
-use super::versions::Gate;
 use super::{backup, members, route};
 
-/// Long enough for an election, and for the first start, at which a node waits 5 s for peers that are missing.
-const TIMEOUT: Duration = Duration::from_secs(30);
 /// Longer timeouts could overflow the clock.
 const LONGEST_TIMEOUT: Duration = Duration::from_hours(365 * 24);
-
-/// Makes the application of the node with this data directory.
-type Open<A> = Box<dyn FnOnce(&Path) -> Result<A, StartError> + Send>;
+/// Most threads that share the applications of a node with many groups.
+const MOST_APPLIER_THREADS: usize = 16;
 
 /// Collects what a [`Replica`] needs: [`tls`](Self::tls), [`data_dir`](Self::data_dir), and either
 /// [`peers`](Self::peers) or [`join`](Self::join) and [`listen`](Self::listen).
 #[must_use = "a builder does nothing until it is started"]
 pub struct ReplicaBuilder<A> {
     node: Builder<Machine<A>>,
-    open: Open<A>,
+    opener: Opener<A>,
     state: State<A>,
     pub(super) shared: Arc<Shared>,
+    settings: ReplicaSettings<A>,
     tls: Option<TlsIdentity>,
     renewed_tls: Option<watch::Receiver<TlsIdentity>>,
     peers: BTreeMap<NodeId, String>,
     listen: Option<SocketAddr>,
     dir: Option<PathBuf>,
     join: bool,
-    timeout: Duration,
     #[cfg(feature = "monitoring")]
     metrics: Option<SocketAddr>,
 }
@@ -63,7 +58,7 @@ pub struct ReplicaBuilder<A> {
 impl<A: App> Replica<A> {
     /// Begins to describe a node. `app` is the state before the first command: the same on all nodes and at each start.
     pub fn builder(app: A) -> ReplicaBuilder<A> {
-        ReplicaBuilder::new(Box::new(|_| Ok(app)))
+        ReplicaBuilder::new(Opener::in_memory(|| app))
     }
 }
 
@@ -74,15 +69,7 @@ impl<D: DiskApp> Replica<OnDisk<D>> {
     /// or creates one with the state before the first command. Keep all files in that folder, which a
     /// [repair](Self::start_with_repair) replaces together with the log. The file `raft.lock` in there is the library's.
     pub fn on_disk(open: impl FnOnce(&Path) -> Result<D, AppError> + Send + 'static) -> ReplicaBuilder<OnDisk<D>> {
-        ReplicaBuilder::new(Box::new(|dir| {
-            prepare_data_dir(dir)?;
-            let folder = dir.join(layout::STATE);
-            let created = fs::create_dir_all(&folder).and_then(|()| File::open(dir)?.sync_all());
-            created.map_err(|source| StartError::data_dir(dir, source))?;
-            let lock = FolderLock::take(&folder)?;
-            let app = open(&folder).map_err(|error| Failure::of("open its database", &error))?;
-            Ok(OnDisk::new(app, Some(lock)))
-        }))
+        ReplicaBuilder::new(Opener::on_disk(open))
     }
 }
 
@@ -112,24 +99,47 @@ impl<A: Replicated> Replica<A> {
 }
 
 impl<A: Replicated> ReplicaBuilder<A> {
-    fn new(open: Open<A>) -> Self {
+    pub(super) fn new(opener: Opener<A>) -> Self {
         let (state, shared) = (State::default(), Arc::new(Shared::new(A::VERSION, A::USES_TIME)));
         shared.checksums.set_mode(Mode::Replaying);
         ReplicaBuilder {
             node: Raft::builder(Machine::new(state.clone(), shared.clone())),
-            open,
+            opener,
             state,
             shared,
+            settings: ReplicaSettings::new(),
             tls: None,
             renewed_tls: None,
             peers: BTreeMap::new(),
             listen: None,
             dir: None,
             join: false,
-            timeout: TIMEOUT,
             #[cfg(feature = "monitoring")]
             metrics: None,
         }
+    }
+
+    /// Splits the settings: those of the node go to the builder of a home group, and the others are returned.
+    pub(super) fn into_home<H: Replicated>(self, opener: Opener<H>) -> (ReplicaBuilder<H>, ReplicaSettings<A>) {
+        let (state, shared) = (State::default(), Arc::new(Shared::new(H::VERSION, H::USES_TIME)));
+        shared.checksums.set_mode(Mode::Replaying);
+        let threads = std::thread::available_parallelism().map_or(1, NonZero::get).min(MOST_APPLIER_THREADS);
+        let home = ReplicaBuilder {
+            node: self.node.with_home(Machine::new(state.clone(), shared.clone()), threads),
+            opener,
+            state,
+            shared,
+            settings: self.settings.of_home(),
+            tls: self.tls,
+            renewed_tls: self.renewed_tls,
+            peers: self.peers,
+            listen: self.listen,
+            dir: self.dir,
+            join: self.join,
+            #[cfg(feature = "monitoring")]
+            metrics: self.metrics,
+        };
+        (home, self.settings)
     }
 
     /// This node's certificate, which also gives it its id and the name of its cluster.
@@ -168,8 +178,9 @@ impl<A: Replicated> ReplicaBuilder<A> {
     }
 
     /// How long a call tries before it gives up. Default: 30 s.
-    pub fn timeout(self, timeout: Duration) -> Self {
-        ReplicaBuilder { timeout: timeout.min(LONGEST_TIMEOUT), ..self }
+    pub fn timeout(mut self, timeout: Duration) -> Self {
+        self.settings.timeout = timeout.min(LONGEST_TIMEOUT);
+        self
     }
 
     /// Serves `/metrics`, `/health`, `/livez`, `/readyz` and the status page at this address, as the program does: over
@@ -188,8 +199,9 @@ impl<A: Replicated> ReplicaBuilder<A> {
     }
 
     /// See [`Builder::snapshot_policy`].
-    pub fn snapshot_policy(self, policy: SnapshotPolicy) -> Self {
-        ReplicaBuilder { node: self.node.snapshot_policy(policy), ..self }
+    pub fn snapshot_policy(mut self, policy: SnapshotPolicy) -> Self {
+        self.settings.snapshots = policy;
+        self
     }
 
     /// See [`Builder::scrub`]. It does not read the database of a [`DiskApp`].
@@ -250,7 +262,7 @@ impl<A: Replicated> ReplicaBuilder<A> {
             tls: self.renewed_tls.clone().unwrap_or_else(|| watch::channel(tls).1),
             dialler: self.node.dialler()?,
             limits,
-            policy: route::policy(self.timeout),
+            policy: route::policy(self.settings.timeout),
             repairs: Repairs::AfterDamage,
         };
         Ok((self, Arc::new(ClusterNode::open(settings)?)))
@@ -258,7 +270,7 @@ impl<A: Replicated> ReplicaBuilder<A> {
 
     /// Starts the replica, and closes the `node` when the replica ends or fails to start.
     async fn start_on(self, node: &Arc<ClusterNode>) -> Result<Replica<A>, StartError> {
-        let started = self.launch(node.clone()).await;
+        let started = Box::pin(self.launch(node.clone())).await;
         match &started {
             Ok(replica) => {
                 let (raft, node) = (replica.raft().clone(), node.clone());
@@ -291,22 +303,14 @@ impl<A: Replicated> ReplicaBuilder<A> {
         #[cfg(not(feature = "monitoring"))]
         let metrics_address = None;
 
-        let (builder, marker) = blocking(|| self.into_node()).await?;
-        let view = shared.events.clone().start()?;
+        let settings = self.settings.clone();
+        let (mut builder, marker) = blocking(|| self.into_node()).await?;
+        let config = builder.config()?;
         let builder = builder.listen(listen).advice(&ForReplica);
-        let service = host.start(builder, |router| ReplicaService::<A>::new(router, shared.clone())).await?;
+        let service = host.start(builder, |router| settings.service(router, shared.clone())).await?;
         // Only now is the directory known to be this node's.
         marker.raise(0);
-        let node = Node {
-            router: service.router.clone(),
-            shared,
-            sessions: Pool::new(),
-            versions: Gate::default(),
-            view,
-            dir,
-            host,
-            metrics_address,
-        };
+        let node = Node { metrics_address, ..Node::new(service.router.clone(), shared, host, dir, config) };
         Ok(Replica::new(node, state))
     }
 
@@ -373,11 +377,9 @@ impl<A: Replicated> ReplicaBuilder<A> {
         let peers = self.peers.iter().map(|(id, address)| Ok((*id, members::checked(*id, address)?)));
         let peers = peers.collect::<Result<Vec<_>, String>>().map_err(StartError::Setting)?;
         let dir = self.dir.ok_or(StartError::Missing("data_dir"))?;
-        let marker = Arc::new(Marker::read(&dir)?);
-        check_time::<A>(marker.requires_time())?;
-        check_version::<A>(marker.required_version())?;
-        self.node.machine_mut().open((self.open)(&dir)?, Some(marker.clone()))?;
-        Ok((self.node.identity(id, &tls.name().cluster).peers(peers).join(self.join), marker))
+        let marker = self.opener.open(self.node.machine_mut(), &dir)?;
+        let node = self.node.identity(id, &tls.name().cluster).peers(peers).join(self.join);
+        Ok((node.snapshot_policy(self.settings.snapshots), marker))
     }
 }
 
@@ -391,11 +393,4 @@ async fn monitor(
     let Some(address) = address else { return Ok(None) };
     let served = node.serve_metrics(address, node.monitor(Observer::new(shared.clone()))).await;
     served.map(Some).map_err(|error| StartError::Setting(format!("cannot listen at {address} for `metrics`: {error}")))
-}
-
-/// Opens or restores the application on a thread for blocking work, since that takes long with a large state.
-async fn blocking<T: Send + 'static>(
-    work: impl FnOnce() -> Result<T, StartError> + Send + 'static,
-) -> Result<T, StartError> {
-    joined(tokio::task::spawn_blocking(work).await).unwrap_or(Err(StartError::Died))
 }

@@ -181,6 +181,11 @@ impl Clock {
         Ok(())
     }
 
+    /// For tests: by how many nanoseconds this clock is ahead of the system's.
+    pub(super) fn offset(&self) -> i128 {
+        self.source.lock().offset
+    }
+
     /// For tests: sets by how many nanoseconds this clock is ahead of the system's.
     pub(super) fn set_offset(&self, offset: i128) {
         self.source.lock().offset = offset;

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use raft_core::{LogIndex, NodeId};
+use raft_core::{Config, GroupId, LogIndex, NodeId};
 use raft_node_cluster::node::ClusterNode;
 use raft_node_cluster::route::{Attempts, Repeat, Router};
 use raft_node_runtime::{Backup, Fatal, Raft, SnapshotError};
@@ -41,11 +41,29 @@ pub(super) struct Node {
     pub(super) shared: Arc<Shared>,
     pub(super) sessions: Pool,
     pub(super) versions: Gate,
-    /// What [`Replica::events`] hands out.
-    pub(super) view: watch::Receiver<View>,
+    /// The node's data directory, and the settings of the protocol in its home group.
     pub(super) dir: PathBuf,
+    pub(super) config: Config,
     pub(super) host: Arc<ClusterNode>,
     pub(super) metrics_address: Option<SocketAddr>,
+}
+
+impl Node {
+    pub(super) fn new(
+        router: Arc<Router>,
+        shared: Arc<Shared>,
+        host: Arc<ClusterNode>,
+        dir: PathBuf,
+        config: Config,
+    ) -> Self {
+        let (sessions, versions) = (Pool::new(), Gate::default());
+        Node { router, shared, sessions, versions, dir, config, host, metrics_address: None }
+    }
+
+    /// Whether the node ends with this replica. A shard's does not.
+    fn is_home(&self) -> bool {
+        self.router.raft.group() == GroupId::FIRST
+    }
 }
 
 impl<A> Clone for Replica<A> {
@@ -183,8 +201,7 @@ impl<A: Replicated> Replica<A> {
     ///
     /// While you borrow the value, the node goes on, but no receiver gets a newer one. So copy what you need.
     pub fn events(&self) -> watch::Receiver<View> {
-        self.node.shared.events.want();
-        self.node.view.clone()
+        self.node.shared.events.subscribe()
     }
 
     /// Asks all members for their [version](crate::App::VERSION) of the application, and returns the lowest. A member that
@@ -214,6 +231,9 @@ impl<A: Replicated> Replica<A> {
     /// [`ReplicaError::Refused`] if the snapshot or its copy cannot be written; otherwise as for [`ready`](Self::ready).
     pub async fn back_up(&self, to: impl AsRef<Path>) -> Result<Backup, ReplicaError> {
         let (dir, to) = (self.node.dir.clone(), to.as_ref().to_owned());
+        if !self.node.is_home() {
+            return Err(ReplicaError::Refused("a shard is backed up together with its map".to_owned()));
+        }
         self.ready().await?;
         self.raft().snapshot().await.map_err(|error| match error {
             SnapshotError::ShuttingDown => ReplicaError::Stopped,
@@ -276,10 +296,16 @@ impl<A: Replicated> Replica<A> {
 
     /// Stops the node, and waits for its end. A leader hands over first.
     ///
+    /// The copy of a shard stops alone, and its node opens it again.
+    ///
     /// # Errors
     /// As for [`stopped`](Self::stopped).
     pub async fn shutdown(&self) -> Result<(), Arc<Fatal>> {
-        self.node.host.shut_down().await;
+        if self.node.is_home() {
+            self.node.host.shut_down().await;
+        } else {
+            self.raft().shutdown();
+        }
         self.stopped().await
     }
 
@@ -289,8 +315,10 @@ impl<A: Replicated> Replica<A> {
     /// The failure that made it stop, if it was not asked to.
     pub async fn stopped(&self) -> Result<(), Arc<Fatal>> {
         let end = self.node.router.raft.stopped().await;
-        // So that the next node can have the port for metrics.
-        self.node.host.close().await;
+        if self.node.is_home() {
+            // So that the next node can have the port for metrics.
+            self.node.host.close().await;
+        }
         end
     }
 

@@ -39,6 +39,7 @@ mod survey;
 
 mod admission;
 mod backup;
+mod opener;
 mod timekeeper;
 mod verify;
 mod versions;
@@ -46,9 +47,14 @@ mod versions;
 mod handle;
 mod service;
 
+mod settings;
+
 mod builder;
 mod changes;
 mod leadership;
+
+#[doc(hidden)]
+pub mod groups;
 
 pub mod testing;
 

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use raft_core::{NodeId, Status};
+use raft_core::{GroupId, NodeId, Status};
 use raft_net::founding::Stated;
 use raft_net::harmless;
 use raft_node_api::MemberInfo;
@@ -108,6 +108,9 @@ pub(super) async fn update_address(
     id: NodeId,
     address: &str,
 ) -> Result<(), ReplicaError> {
+    if router.raft.group() != GroupId::FIRST {
+        return Err(ReplicaError::Refused("an address belongs to the node, and not to the copy of a shard".to_owned()));
+    }
     let address = checked(id, address).map_err(ReplicaError::Refused)?;
     let own = settled(router.begin(Repeat::Harmless)).await?;
     let member = Member::all_of(&own.membership).remove(&id);
@@ -130,7 +133,7 @@ async fn has_moved(router: &Router, member: &Member, found: &NodeStatus, address
         return false;
     }
     let Ok(there) = Newcomer::new(router, found.node, &member.address) else { return false };
-    let answer = status::fetch(&there.forwarder, found.node, Instant::now() + FORMER_ADDRESS_TIMEOUT).await;
+    let answer = there.fetch(Instant::now() + FORMER_ADDRESS_TIMEOUT).await;
     !answer.is_ok_and(|status| status.identity == found.identity)
 }
 
@@ -206,6 +209,10 @@ struct Newcomer<'a> {
 
 impl<'a> Newcomer<'a> {
     fn new(router: &'a Router, id: NodeId, address: &str) -> Result<Self, ReplicaError> {
+        if router.raft.group() != GroupId::FIRST {
+            // Only members of the home group have other groups, and the home group knows where they are.
+            return Ok(Newcomer { router, id, forwarder: router.forwarder.clone() });
+        }
         // The node may be of another founding, which the caller is to be told.
         let forwarder = router.dialler.stating(Stated::Nothing).forwarder();
         let forwarder = forwarder.map_err(|error| ReplicaError::Unavailable(error.to_string()))?;
@@ -213,10 +220,14 @@ impl<'a> Newcomer<'a> {
         Ok(Newcomer { router, id, forwarder })
     }
 
+    async fn fetch(&self, end: Instant) -> Result<NodeStatus, Miss> {
+        status::fetch_group(&self.forwarder, self.id, self.router.raft.group(), end).await
+    }
+
     async fn status(&self) -> Result<NodeStatus, ReplicaError> {
         let mut attempts = self.router.begin(Repeat::Harmless);
         loop {
-            match status::fetch(&self.forwarder, self.id, attempts.end).await {
+            match self.fetch(attempts.end).await {
                 Ok(status) => return Ok(status),
                 Err(miss) => attempts.after(miss).await?,
             }

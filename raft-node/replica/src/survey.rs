@@ -27,7 +27,7 @@ pub(super) async fn status_of(
     let mut attempts = router.begin(Repeat::Harmless);
     attempts.end = attempts.end.min(Instant::now() + TIMEOUT);
     loop {
-        match status::fetch(&router.forwarder, member, attempts.end).await {
+        match status::fetch_group(&router.forwarder, member, router.raft.group(), attempts.end).await {
             Ok(found) if identity != 0 && found.identity != identity => {
                 return Err("another node answers in its place".to_owned());
             }

@@ -45,7 +45,8 @@ pub enum VerifyError {
 
 /// Has the node compute checksums once it has applied all that was committed before its start.
 pub(super) async fn end_replay(raft: Raft, shared: Arc<Shared>) {
-    loop {
+    let mut leader = raft.leader();
+    while leader.wait_for(Option::is_some).await.is_ok() {
         match raft.read(Bytes::new(), Consistency::Linearizable).await {
             Ok(_) => return shared.checksums.set_mode(Mode::Live),
             Err(RequestError::ShuttingDown) => return,

@@ -6,8 +6,10 @@
 //! 1. [`open`](ClusterNode::open), before anything else opens the data directory;
 //! 2. `monitor` and `serve_metrics`, if the node is to be monitored;
 //! 3. [`start`](ClusterNode::start), with a state machine and a [`GroupService`];
-//! 4. [`shut_down`](ClusterNode::shut_down), or [`prepare_repair`](ClusterNode::prepare_repair) after damage.
+//! 4. [`open_group`](ClusterNode::open_group), for any further groups;
+//! 5. [`shut_down`](ClusterNode::shut_down), or [`prepare_repair`](ClusterNode::prepare_repair) after damage.
 
+mod groups;
 mod service;
 mod tasks;
 
@@ -17,6 +19,7 @@ mod monitored;
 use std::path::PathBuf;
 use std::sync::{Arc, OnceLock};
 
+use groups::OtherGroups;
 use raft_core::NodeId;
 use raft_net::TlsIdentity;
 use raft_net::founding::Stated;
@@ -24,7 +27,7 @@ use raft_node_api::StateMachine;
 use raft_node_client::Dialler;
 use raft_node_runtime::layout::Layout;
 use raft_node_runtime::server::{Service, ServiceLimits};
-use raft_node_runtime::{Builder, Raft, StartError};
+use raft_node_runtime::{Builder, Node, Raft, StartError};
 pub use service::{FutureResponse, GroupService};
 use tasks::Tasks;
 use tokio::sync::{oneshot, watch};
@@ -66,7 +69,8 @@ pub struct ClusterNode {
     repair: Repair,
     tasks: Tasks,
     /// There once the node runs.
-    raft: OnceLock<Raft>,
+    node: OnceLock<Node>,
+    others: Arc<OtherGroups>,
     #[cfg(feature = "monitoring")]
     monitored: OnceLock<monitored::Monitored>,
 }
@@ -83,7 +87,8 @@ impl ClusterNode {
             settings,
             repair,
             tasks: Tasks::default(),
-            raft: OnceLock::new(),
+            node: OnceLock::new(),
+            others: Arc::default(),
             #[cfg(feature = "monitoring")]
             monitored: OnceLock::new(),
         })
@@ -91,6 +96,10 @@ impl ClusterNode {
 
     pub fn repair(&self) -> &Repair {
         &self.repair
+    }
+
+    fn home(&self) -> Option<&Raft> {
+        self.node.get()?.home()
     }
 
     /// Runs a task on the calling Tokio runtime, until the node is [closed](Self::close) or dropped.
@@ -132,8 +141,9 @@ impl ClusterNode {
             let _ = tell_port.send(port);
             Ok(group)
         };
-        let (raft, group) = tokio::join!(builder.start(), serving);
-        let raft = raft?;
+        let (node, group) = tokio::join!(builder.start_node(), serving);
+        let node = node?;
+        let raft = node.home().ok_or(StartError::Died)?;
         if group.is_err() {
             let _ = raft.stopped().await;
             return group;
@@ -141,12 +151,12 @@ impl ClusterNode {
 
         self.spawn(self.repair.clone().run(raft.clone(), self.settings.repairs == Repairs::WithRestarts));
         #[cfg(feature = "monitoring")]
-        self.start_monitor(&raft, priority);
-        self.raft.get_or_init(|| raft);
+        self.start_monitor(raft, priority);
+        self.node.get_or_init(|| node);
         group
     }
 
-    /// Makes the service of a group, starts its work, and puts it behind a native port.
+    /// Makes the service of the home group, starts its work, and puts it behind a native port.
     fn serve<S: GroupService>(
         &self,
         raft: &Raft,
@@ -156,8 +166,11 @@ impl ClusterNode {
         let maintained = router.clone();
         tokio::spawn(async move { maintained.maintain().await });
         let group = serve(router);
-        let port = Service::new(raft.clone(), &self.settings.cluster, self.settings.limits);
-        let port = service::attach(port, raft, &self.repair, &group)?;
+        let (admitting, others, home) = (group.clone(), self.others.clone(), raft.clone());
+        let port = Service::new(raft.clone(), &self.settings.cluster, self.settings.limits)
+            .admission(self.repair.admission(raft, Arc::new(move |caller, request| admitting.admit(caller, request))))
+            .other_groups(move |caller, request| others.find(&home, caller, request));
+        let port = service::attach(port, &group, group.checker()?);
         #[cfg(feature = "monitoring")]
         let port = self.with_findings(port, raft);
         self.spawn_while_running(raft, group.clone().run());
@@ -176,7 +189,7 @@ impl ClusterNode {
 
     /// Asks the Raft to stop, after the record for a repair has been brought up to date.
     pub async fn shut_down(&self) {
-        if let Some(raft) = self.raft.get() {
+        if let Some(raft) = self.home() {
             self.repair.before_stop(raft).await;
             raft.shutdown();
         }
@@ -185,6 +198,7 @@ impl ClusterNode {
     /// Cancels the node's tasks. Returns when its port for metrics is free.
     pub async fn close(&self) {
         self.tasks.end().await;
+        self.others.clear();
     }
 
     /// Has the cluster remove this node, whose Raft has ended or failed to start. The next [`open`](Self::open) then
@@ -194,7 +208,7 @@ impl ClusterNode {
     /// Why there is no repair.
     pub async fn prepare_repair(&self, cause: &Cause) -> Result<(), String> {
         // The dialler of the running node has followed each renewal of the certificate.
-        let renewed = self.raft.get().and_then(Raft::dialler).map(|dialler| dialler.stating(Stated::Nothing));
+        let renewed = self.home().and_then(Raft::dialler).map(|dialler| dialler.stating(Stated::Nothing));
         self.repair.prepare(renewed.as_ref().unwrap_or(&self.settings.dialler), cause).await
     }
 }

@@ -7,11 +7,8 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use raft_node_api::protocol::{Request, Response};
-use raft_node_runtime::Raft;
 use raft_node_runtime::request_log::Summary;
 use raft_node_runtime::server::{Checker, Service};
-
-use crate::repair::Repair;
 
 /// The response to a request that a [`GroupService`] carries out by itself.
 pub type FutureResponse = Pin<Box<dyn Future<Output = Response> + Send>>;
@@ -53,22 +50,16 @@ pub trait GroupService: Send + Sync + 'static {
     fn run(self: Arc<Self>) -> impl Future<Output = ()> + Send;
 }
 
-/// Has the `port` of `raft` pass its requests through the rules of the `repair`, and then through `group`.
-pub(super) fn attach<S: GroupService>(
-    port: Service,
-    raft: &Raft,
-    repair: &Repair,
-    group: &Arc<S>,
-) -> io::Result<Service> {
-    let [admitting, handling, rewriting, counting] = std::array::from_fn(|_| group.clone());
+/// Has the `port` pass the requests that it has admitted through `group`.
+pub(super) fn attach<S: GroupService>(port: Service, group: &Arc<S>, checker: Option<Checker>) -> Service {
+    let [handling, rewriting, counting] = std::array::from_fn(|_| group.clone());
     let port = port
-        .admission(repair.admission(raft, Arc::new(move |caller, request| admitting.admit(caller, request))))
         .handler(move |caller, request| handling.handle(caller, request))
         .summarize(S::summarize)
         .rewrite(move |command| rewriting.rewrite(command))
         .metrics(Arc::new(move || counting.counters()));
-    Ok(match group.checker()? {
+    match checker {
         Some(checker) => port.checker(checker),
         None => port,
-    })
+    }
 }

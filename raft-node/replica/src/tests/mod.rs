@@ -2,6 +2,7 @@
 
 mod changes;
 mod faults;
+mod groups;
 mod leadership;
 mod stored_time;
 mod time;

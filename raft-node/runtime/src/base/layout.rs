@@ -6,6 +6,8 @@ pub const LOG: &str = "log";
 pub const KV: &str = "kv";
 /// The folder of the database of a `DiskApp`.
 pub const STATE: &str = "state";
+/// The folder with the applications' files of the groups beside the home group.
+pub const GROUPS: &str = "groups";
 /// Says that the state machine is that of a `Replica`, and which version of it the cluster requires.
 pub const REPLICA: &str = "replica";
 /// The same while it is written.
@@ -42,10 +44,11 @@ enum Kind {
 }
 
 /// The names that any node may have, in the order in which a repair sets it aside.
-const TABLE: [(&str, Kind); 19] = [
+const TABLE: [(&str, Kind); 20] = [
     (LOG, Kind::Folder),
     (KV, Kind::Folder),
     (STATE, Kind::Folder),
+    (GROUPS, Kind::Folder),
     (SNAPSHOTS, Kind::Folder),
     (MARK, Kind::File),
     // `raft-storage` derives this name from that of the mark.

@@ -29,6 +29,7 @@ pub struct Builder<M> {
     is_unreachable: bool,
     /// A recovery or a restore asks no other node.
     is_forced: bool,
+    has_other_groups: bool,
     options: GroupOptions,
     clients: Option<ClientService>,
     scrub: scrub::Settings,
@@ -42,6 +43,7 @@ impl Raft {
             start: Start::default(),
             is_unreachable: false,
             is_forced: false,
+            has_other_groups: false,
             options: GroupOptions::new(),
             clients: None,
             scrub: scrub::Settings::default(),
@@ -147,6 +149,15 @@ impl<M: StateMachine> Builder<M> {
         &mut self.machine
     }
 
+    /// The same settings, for a node whose home group runs `home`, and that can open other groups beside it. Their state
+    /// machines share so many `threads`. [`start_node`](Self::start_node) gives the handle for those groups.
+    #[doc(hidden)]
+    pub fn with_home<H: StateMachine>(self, home: H, threads: usize) -> Builder<H> {
+        let Builder { mut start, is_unreachable, is_forced, options, clients, scrub, .. } = self;
+        start.applier_threads = threads;
+        Builder { machine: home, start, is_unreachable, is_forced, has_other_groups: true, options, clients, scrub }
+    }
+
     /// Lets other nodes connect to the [service](Self::serve_clients), with their own certificates. For `Replica` and the program.
     #[doc(hidden)]
     pub fn accept_forwarding(mut self) -> Self {
@@ -170,7 +181,16 @@ impl<M: StateMachine> Builder<M> {
     /// # Errors
     /// Nothing is left running. The message says what to mend.
     pub async fn start(self) -> Result<Raft, StartError> {
-        self.into_node().start().await.map(home_of)
+        self.start_node().await.map(home_of)
+    }
+
+    /// Like [`start`](Self::start), but returns the node, of which this group is the [home group](Node::home).
+    ///
+    /// # Errors
+    /// As for `start`.
+    #[doc(hidden)]
+    pub async fn start_node(self) -> Result<Node, StartError> {
+        self.into_node().start().await
     }
 
     /// Starts the node with another storage and another transport, which delivers to `network`.
@@ -238,11 +258,11 @@ impl<M: StateMachine> Builder<M> {
     }
 
     fn into_node(self) -> NodeBuilder {
-        let Builder { machine, start, is_unreachable, options, clients, scrub, .. } = self;
+        let Builder { machine, start, is_unreachable, has_other_groups, options, clients, scrub, .. } = self;
         // Named, because a node without peers is meant to found its cluster alone.
         let options = options.founders(start.peers.keys().copied().chain(start.id));
         let node = Node::builder().home_group(machine, options);
-        NodeBuilder { start, clients, scrub, is_unreachable, has_other_groups: false, ..node }
+        NodeBuilder { start, clients, scrub, is_unreachable, has_other_groups, ..node }
     }
 }
 

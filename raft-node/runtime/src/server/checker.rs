@@ -19,9 +19,9 @@ const WAITING_BYTES: usize = 64 << 20;
 /// When to repeat a command for which there was no room.
 const RETRY_AFTER: Duration = Duration::from_millis(50);
 
-/// The thread that checks commands. It ends when this value is dropped.
+/// The thread that checks commands. Clones share it, and it ends when all are dropped.
 #[doc(hidden)]
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct Checker {
     queue: mpsc::Sender<(Unchecked, OwnedSemaphorePermit)>,
     room: Arc<Semaphore>,

@@ -84,6 +84,7 @@ pub type Metrics = Arc<dyn Fn() -> BTreeMap<String, u64> + Send + Sync>;
 type Handled = Pin<Box<dyn Future<Output = Response> + Send>>;
 type Rewrite = Box<dyn Fn(&mut Bytes) -> Result<(), Response> + Send + Sync>;
 type Handler = Box<dyn Fn(&str, &Request) -> Result<Option<Handled>, Response> + Send + Sync>;
+type OtherGroups = Box<dyn Fn(&str, &Request) -> Result<(GroupId, Arc<Service>), Response> + Send + Sync>;
 
 /// Serves clients; see [`run`](Self::run).
 pub struct Service {
@@ -97,6 +98,7 @@ pub struct Service {
     checker: Option<Checker>,
     metrics: Metrics,
     not_ready: Box<dyn Fn() -> Option<String> + Send + Sync>,
+    other_groups: Option<OtherGroups>,
     connections: Semaphore,
     clients: Clients,
 }
@@ -125,6 +127,7 @@ impl Service {
             checker: None,
             metrics: Arc::new(BTreeMap::new),
             not_ready: Box::new(|| None),
+            other_groups: None,
             connections: Semaphore::new(limits.connections.min(Semaphore::MAX_PERMITS)),
             clients: Clients::default(),
         }
@@ -170,6 +173,18 @@ impl Service {
     #[must_use]
     pub fn checker(mut self, checker: Checker) -> Self {
         self.checker = Some(checker);
+        self
+    }
+
+    /// Has the requests for all groups but [`GroupId::FIRST`] answered by the rules of other services, which need not
+    /// [run](Self::run). `find` names the group that is to answer, and its service. An error is the client's response.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn other_groups(
+        mut self,
+        find: impl Fn(&str, &Request) -> Result<(GroupId, Arc<Service>), Response> + Send + Sync + 'static,
+    ) -> Self {
+        self.other_groups = Some(Box::new(find));
         self
     }
 
@@ -327,11 +342,9 @@ impl Service {
                 continue;
             }
             room -= 1;
-            let admitted = self.admit(client, &request).and_then(|()| match &mut request {
-                Request::Write { command, .. } => (self.rewrite)(command),
-                _ => Ok(()),
-            });
-            match admitted.and_then(|()| (self.handler)(client, &request)) {
+            let other = self.other_service(client, &mut request);
+            let service = other.as_ref().ok().and_then(Option::as_deref).unwrap_or(self);
+            match other.as_ref().map_err(Response::clone).and_then(|_| service.take(client, &mut request)) {
                 Ok(None) => {}
                 Ok(Some(response)) => {
                     tokio::spawn(respond_later(response, id, sink.clone()));
@@ -347,8 +360,8 @@ impl Service {
             let likely = if orders.is_empty() { room + 1 } else { 0 };
             let orders = match orders.entry(request.group()) {
                 Entry::Occupied(known) => known.into_mut(),
-                Entry::Vacant(new) => match self.served.find(request.group()).await {
-                    Some(raft) => new.insert(Orders::to(raft)),
+                Entry::Vacant(new) => match service.served.find(request.group()).await {
+                    Some(raft) => new.insert(Orders::to(raft, service.checker.clone())),
                     None => {
                         sink.respond(id, &Response::NoGroup);
                         answered = true;
@@ -357,7 +370,7 @@ impl Service {
                 },
             };
             match request {
-                Request::Write { command, .. } if self.checker.is_some() => orders.unchecked.push((id, command)),
+                Request::Write { command, .. } if orders.checker.is_some() => orders.unchecked.push((id, command)),
                 Request::Write { command, .. } => {
                     orders.proposals.reserve(likely);
                     orders.proposals.push(Proposal { command, responder: Responder::new(sink.clone(), id) });
@@ -383,7 +396,7 @@ impl Service {
                 }
             }
         }
-        orders.into_values().for_each(|orders| orders.give(self.checker.as_ref(), sink));
+        orders.into_values().for_each(|orders| orders.give(sink));
         if !refused.is_empty() {
             sink.refuse(&refused);
             answered = true;
@@ -401,14 +414,33 @@ impl Service {
             if !sink.room().await {
                 return;
             }
-            let response = match (self.admit(client, &Request::Status { group }), self.served.find(group).await) {
-                (Err(refusal), _) => refusal,
-                (Ok(()), Some(raft)) => self.status(&raft).await,
-                (Ok(()), None) => Response::NoGroup,
+            let mut request = Request::Status { group };
+            let response = match self.other_service(client, &mut request) {
+                Ok(other) => other.as_deref().unwrap_or(self).status(client, &request).await,
+                Err(response) => response,
             };
             sink.decline(&[id], &response);
             sink.flush();
         }
+    }
+
+    /// The service that answers the request, unless that is this one. The request then names the group of that service.
+    fn other_service(&self, client: &str, request: &mut Request) -> Result<Option<Arc<Service>>, Response> {
+        let Some(find) = self.other_groups.as_ref().filter(|_| request.group() != GroupId::FIRST) else {
+            return Ok(None);
+        };
+        let (group, service) = find(client, request)?;
+        request.set_group(group);
+        Ok(Some(service))
+    }
+
+    /// Passes a request through the admission, the rewriting and the handler. `None` leaves it to the node.
+    fn take(&self, client: &str, request: &mut Request) -> Result<Option<Handled>, Response> {
+        self.admit(client, request)?;
+        if let Request::Write { command, .. } = request {
+            (self.rewrite)(command)?;
+        }
+        (self.handler)(client, request)
     }
 
     fn admit(&self, client: &str, request: &Request) -> Result<(), Response> {
@@ -420,9 +452,13 @@ impl Service {
         }
     }
 
-    async fn status(&self, raft: &Raft) -> Response {
+    async fn status(&self, client: &str, request: &Request) -> Response {
+        if let Err(refusal) = self.admit(client, request) {
+            return refusal;
+        }
+        let Some(raft) = self.served.find(request.group()).await else { return Response::NoGroup };
         let Ok(status) = raft.status().await else { return Response::ShuttingDown };
-        let status = self.describe(raft, &status);
+        let status = self.describe(&raft, &status);
         match postcard::to_stdvec(&status) {
             Ok(body) => Response::Done(body.into()),
             Err(error) => Response::BadRequest(format!("the status cannot be encoded: {error}")),
@@ -494,6 +530,7 @@ async fn only_stream(connection: &Connection) -> Option<(SendStream, RecvStream)
 /// The requests of one batch for one group.
 struct Orders {
     raft: Arc<Raft>,
+    checker: Option<Checker>,
     proposals: Vec<Proposal>,
     /// Commands for the checker, each with the id of its request.
     unchecked: Vec<(u64, Bytes)>,
@@ -501,18 +538,18 @@ struct Orders {
 }
 
 impl Orders {
-    fn to(raft: Arc<Raft>) -> Self {
-        Orders { raft, proposals: Vec::new(), unchecked: Vec::new(), reads: Vec::new() }
+    fn to(raft: Arc<Raft>, checker: Option<Checker>) -> Self {
+        Orders { raft, checker, proposals: Vec::new(), unchecked: Vec::new(), reads: Vec::new() }
     }
 
-    fn give(self, checker: Option<&Checker>, sink: &Arc<ConnectionSink>) {
+    fn give(self, sink: &Arc<ConnectionSink>) {
         if !self.proposals.is_empty() {
             self.raft.propose_batch(self.proposals);
         }
         if !self.reads.is_empty() {
             self.raft.read_batch(self.reads);
         }
-        if let Some(checker) = checker.filter(|_| !self.unchecked.is_empty()) {
+        if let Some(checker) = self.checker.filter(|_| !self.unchecked.is_empty()) {
             checker.submit(Unchecked { raft: self.raft, sink: sink.clone(), commands: self.unchecked });
         }
     }

@@ -1,0 +1,270 @@
+//! Many replicas on one node: each is a group beside the node's home group. For `raft-node-shards`; not a stable API.
+//!
+//! [`ReplicaBuilder::with_home`] splits a builder into that of the home group and the [`GroupSettings`]. Once the home group
+//! runs, [`Groups`] opens and deletes the others.
+
+mod folder;
+pub mod setters;
+
+use std::collections::BTreeSet;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::{fmt, io};
+
+use parking_lot::Mutex;
+use raft_core::{Config, GroupId};
+use raft_node_api::StateMachine;
+use raft_node_api::protocol::{Request, Response};
+use raft_node_cluster::node::ClusterNode;
+use raft_node_cluster::route::Router;
+use raft_node_runtime::{GroupError, GroupOptions, StartError};
+use tokio::sync::{Semaphore, oneshot};
+
+use self::folder::Folder;
+use crate::app::App;
+use crate::builder::ReplicaBuilder;
+use crate::checksums::Mode;
+use crate::handle::{Node, Replica};
+use crate::machine::Machine;
+pub use crate::opener::Opener;
+use crate::opener::blocking;
+use crate::replicated::{Replicated, State};
+use crate::route;
+use crate::settings::ReplicaSettings;
+use crate::shared::Shared;
+
+/// Most applications that are being opened at a time. Each takes one of the runtime's threads for blocking work.
+const OPENED_AT_A_TIME: usize = 16;
+
+/// What a builder has said about the replicas beside the home group.
+pub struct GroupSettings<A>(ReplicaSettings<A>);
+
+impl<A: Replicated> ReplicaBuilder<A> {
+    /// A builder without an application, which only collects the settings for [`with_home`](Self::with_home).
+    #[doc(hidden)]
+    pub fn for_groups() -> Self {
+        ReplicaBuilder::new(Opener::missing())
+    }
+
+    /// The builder of a node whose home group runs `home`, and the settings of the node's other groups.
+    #[doc(hidden)]
+    pub fn with_home<H: App>(self, home: H) -> (ReplicaBuilder<H>, GroupSettings<A>) {
+        let (builder, settings) = self.into_home(Opener::in_memory(|| home));
+        (builder, GroupSettings(settings))
+    }
+}
+
+/// The groups of a node, beside its home group. Clones share them.
+pub struct Groups<A>(Arc<Inner<A>>);
+
+struct Inner<A> {
+    home: Arc<Node>,
+    node: raft_node_runtime::Node,
+    settings: ReplicaSettings<A>,
+    opening: Semaphore,
+    /// The groups whose folders are being worked on.
+    busy: Mutex<BTreeSet<GroupId>>,
+}
+
+/// The sole right to the folder of a group that is not open.
+struct Claim<A> {
+    groups: Groups<A>,
+    group: GroupId,
+    folder: Folder,
+}
+
+impl<A> Drop for Claim<A> {
+    fn drop(&mut self) {
+        self.groups.0.busy.lock().remove(&self.group);
+    }
+}
+
+impl<A: Replicated> Groups<A> {
+    /// To be called once for a node, with the replica whose builder came with these `settings`.
+    pub fn new<H: Replicated>(home: &Replica<H>, settings: GroupSettings<A>) -> Self {
+        let home = home.node.clone();
+        let node = home.host.node().expect("a replica exists only after its node has started").clone();
+        let opening = Semaphore::new(OPENED_AT_A_TIME);
+        Groups(Arc::new(Inner { home, node, settings: settings.0, opening, busy: Mutex::default() }))
+    }
+
+    pub fn node(&self) -> &raft_node_runtime::Node {
+        &self.0.node
+    }
+
+    pub fn host(&self) -> &Arc<ClusterNode> {
+        &self.0.home.host
+    }
+
+    /// Its forwarder reaches every node.
+    pub fn home_router(&self) -> &Arc<Router> {
+        &self.0.home.router
+    }
+
+    /// The folder with the files of a group's application.
+    pub fn folder(&self, group: GroupId) -> PathBuf {
+        Folder::of(&self.0.home.dir, group).path
+    }
+
+    /// See [`ClusterNode::resolve_with`].
+    pub fn resolve_with(&self, resolve: impl Fn(&str, &Request) -> Result<GroupId, Response> + Send + Sync + 'static) {
+        self.host().resolve_with(resolve);
+    }
+
+    /// Options with the builder's snapshot policy and its settings of the protocol.
+    pub fn options(&self) -> GroupOptions {
+        let home = self.0.home.config.clone();
+        let as_at_home = move |config: &mut Config| {
+            let (seed, align_timers, keep_spare_entries) =
+                (config.seed, config.align_timers, config.keep_spare_entries);
+            let commit_notification_delay = config.commit_notification_delay.max(home.commit_notification_delay);
+            *config = Config { seed, align_timers, keep_spare_entries, commit_notification_delay, ..home };
+        };
+        GroupOptions::new().snapshot_policy(self.0.settings.snapshots.clone()).tune(as_at_home)
+    }
+
+    /// Opens the replica of a group. Its [`shutdown`](Replica::shutdown) closes only that group.
+    ///
+    /// If the future is dropped, the group is closed again as soon as it is open.
+    ///
+    /// # Errors
+    /// The group is not left open, unless it was before.
+    pub async fn open(
+        &self,
+        group: GroupId,
+        options: GroupOptions,
+        opener: Opener<A>,
+    ) -> Result<Replica<A>, GroupError> {
+        let groups = self.clone();
+        let (tell, outcome) = oneshot::channel();
+        tokio::spawn(async move {
+            if let Err(Ok(unwanted)) = tell.send(groups.launch(group, options, opener).await) {
+                unwanted.raft().shutdown();
+            }
+        });
+        outcome.await.unwrap_or(Err(GroupError::ShuttingDown))
+    }
+
+    /// The state machine of a group that is not open, with the group's files, for a recovery.
+    ///
+    /// # Errors
+    /// The group is open, or its application cannot be opened.
+    pub async fn machine(&self, group: GroupId, opener: Opener<A>) -> Result<impl StateMachine + use<A>, GroupError> {
+        let claim = self.claim(group).await?;
+        let shared = self.shared();
+        claim.open(Machine::new(State::default(), shared), opener).await
+    }
+
+    /// Deletes the files of a group's application, if and only if `log_deletion` deletes the group's log, or there is none.
+    /// The work goes on if the future is dropped.
+    ///
+    /// # Errors
+    /// The group is open; the files cannot be removed; or the error of `log_deletion`.
+    pub async fn delete(
+        &self,
+        group: GroupId,
+        log_deletion: impl Future<Output = Result<(), GroupError>> + Send + 'static,
+    ) -> Result<(), GroupError> {
+        let groups = self.clone();
+        let deletion = tokio::spawn(async move {
+            let claim = groups.claim(group).await?;
+            claim.with_folder(Folder::begin_deletion).await?;
+            let deleted = log_deletion.await;
+            claim.end_deletion().await?;
+            deleted
+        });
+        deletion.await.unwrap_or(Err(GroupError::ShuttingDown))
+    }
+
+    /// Finishes the deletions that a crash has interrupted. To be called once after the start, before any group is opened or
+    /// restored.
+    ///
+    /// # Errors
+    /// The files cannot be removed.
+    pub async fn finish_deletions(&self) -> Result<(), GroupError> {
+        let dir = self.0.home.dir.clone();
+        let leaving = blocking(move || Folder::all_leaving(&dir).map_err(|source| StartError::data_dir(&dir, source)));
+        for group in leaving.await? {
+            self.claim(group).await?;
+        }
+        Ok(())
+    }
+
+    /// Also settles a deletion that was interrupted.
+    async fn claim(&self, group: GroupId) -> Result<Claim<A>, GroupError> {
+        if !self.0.busy.lock().insert(group) {
+            return Err(GroupError::Exists { group });
+        }
+        let claim = Claim { groups: self.clone(), group, folder: Folder::of(&self.0.home.dir, group) };
+        match self.node().group(group).await {
+            Ok(_) => return Err(GroupError::Exists { group }),
+            Err(GroupError::Unknown { .. }) => {}
+            Err(error) => return Err(error),
+        }
+        if claim.with_folder(Folder::is_leaving).await? {
+            claim.end_deletion().await?;
+        }
+        Ok(claim)
+    }
+
+    fn shared(&self) -> Arc<Shared> {
+        let shared = Shared::new(A::VERSION, A::USES_TIME);
+        shared.checksums.set_mode(Mode::Replaying);
+        shared.clock.set_offset(self.0.home.shared.clock.offset());
+        Arc::new(shared)
+    }
+
+    async fn launch(&self, group: GroupId, options: GroupOptions, opener: Opener<A>) -> Result<Replica<A>, GroupError> {
+        let Inner { home, settings, .. } = &*self.0;
+        let claim = self.claim(group).await?;
+        let state = State::default();
+        let shared = self.shared();
+        let machine = claim.open(Machine::new(state.clone(), shared.clone()), opener).await?;
+        let serve = |router| settings.service(router, shared.clone());
+        let service = home.host.open_group(group, machine, options, route::policy(settings.timeout), serve).await?;
+        let node = Node::new(service.router.clone(), shared, home.host.clone(), home.dir.clone(), home.config.clone());
+        Ok(Replica::new(node, state))
+    }
+}
+
+impl<A: Replicated> Claim<A> {
+    async fn open(&self, mut machine: Machine<A>, opener: Opener<A>) -> Result<Machine<A>, GroupError> {
+        self.with_folder(|folder| folder.create(A::IS_ON_DISK)).await?;
+        // The semaphore is never closed.
+        let _place = self.groups.0.opening.acquire().await;
+        let dir = self.folder.path.clone();
+        Ok(blocking(move || opener.catching_panics().open(&mut machine, &dir).map(|_| machine)).await?)
+    }
+
+    async fn end_deletion(&self) -> Result<(), GroupError> {
+        let has_log = self.groups.node().stored_groups().await?.contains(&self.group);
+        self.with_folder(move |folder| folder.end_deletion(has_log)).await
+    }
+
+    async fn with_folder<T: Send + 'static>(
+        &self,
+        work: impl FnOnce(&Folder) -> io::Result<T> + Send + 'static,
+    ) -> Result<T, GroupError> {
+        let _place = self.groups.0.opening.acquire().await;
+        let folder = self.folder.clone();
+        Ok(blocking(move || work(&folder).map_err(|source| StartError::data_dir(&folder.path, source))).await?)
+    }
+}
+
+impl<A> Clone for Groups<A> {
+    fn clone(&self) -> Self {
+        Groups(self.0.clone())
+    }
+}
+
+impl<A> fmt::Debug for Groups<A> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Groups").field("node", &self.0.node.id()).finish_non_exhaustive()
+    }
+}
+
+impl<A> fmt::Debug for GroupSettings<A> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("GroupSettings").finish_non_exhaustive()
+    }
+}

@@ -1,0 +1,78 @@
+//! How an application is opened in the directory of its replica.
+
+use std::fmt;
+use std::fs::{self, File};
+use std::path::Path;
+use std::sync::Arc;
+
+use raft_node_runtime::{StartError, layout, prepare_data_dir};
+
+use super::app::App;
+use super::disk::{AppError, DiskApp, FolderLock, OnDisk};
+use super::error::caught;
+use super::machine::{Failure, Machine, check_time, check_version};
+use super::marker::Marker;
+use super::readers::joined;
+use super::replicated::Replicated;
+
+type Open<A> = Box<dyn FnOnce(&Path) -> Result<A, StartError> + Send>;
+
+/// Makes the application of one replica.
+pub struct Opener<A>(Open<A>);
+
+impl<A: App> Opener<A> {
+    /// `make` returns the state before the first command.
+    pub fn in_memory(make: impl FnOnce() -> A + Send + 'static) -> Self {
+        Opener(Box::new(|_| Ok(make())))
+    }
+}
+
+impl<D: DiskApp> Opener<OnDisk<D>> {
+    /// `open` gets the folder `state` in the replica's directory: see [`Replica::on_disk`](crate::Replica::on_disk).
+    pub fn on_disk(open: impl FnOnce(&Path) -> Result<D, AppError> + Send + 'static) -> Self {
+        Opener(Box::new(|dir| {
+            prepare_data_dir(dir)?;
+            let folder = dir.join(layout::STATE);
+            let created = fs::create_dir_all(&folder).and_then(|()| File::open(dir)?.sync_all());
+            created.map_err(|source| StartError::data_dir(dir, source))?;
+            let lock = FolderLock::take(&folder)?;
+            let app = open(&folder).map_err(|error| Failure::of("open its database", &error))?;
+            Ok(OnDisk::new(app, Some(lock)))
+        }))
+    }
+}
+
+impl<A: Replicated> Opener<A> {
+    /// For a builder that is never started itself.
+    pub(super) fn missing() -> Self {
+        Opener(Box::new(|_| Err(StartError::Missing("application"))))
+    }
+
+    /// The same, but a panic of the application becomes an error.
+    pub(super) fn catching_panics(self) -> Self {
+        let failure = |text| Failure::of("open", &format!("it has panicked: {text}").into());
+        Opener(Box::new(move |dir| caught(|| (self.0)(dir)).map_err(failure)?))
+    }
+
+    /// Puts the application into the `machine`, unless the program is too old for the directory. Blocks.
+    pub(super) fn open(self, machine: &mut Machine<A>, dir: &Path) -> Result<Arc<Marker>, StartError> {
+        let marker = Arc::new(Marker::read(dir)?);
+        check_time::<A>(marker.requires_time())?;
+        check_version::<A>(marker.required_version())?;
+        machine.open((self.0)(dir)?, Some(marker.clone()))?;
+        Ok(marker)
+    }
+}
+
+impl<A> fmt::Debug for Opener<A> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Opener").finish_non_exhaustive()
+    }
+}
+
+/// Opens or restores an application on a thread for blocking work, since that takes long with a large state.
+pub(super) async fn blocking<T: Send + 'static>(
+    work: impl FnOnce() -> Result<T, StartError> + Send + 'static,
+) -> Result<T, StartError> {
+    joined(tokio::task::spawn_blocking(work).await).unwrap_or(Err(StartError::Died))
+}

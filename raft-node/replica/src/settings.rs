@@ -1,0 +1,42 @@
+//! The settings of a replica that do not concern its node. On a node with many groups, all replicas have the same.
+
+use std::marker::PhantomData;
+use std::sync::Arc;
+use std::time::Duration;
+
+use raft_node_cluster::route::Router;
+use raft_node_runtime::SnapshotPolicy;
+
+use super::service::ReplicaService;
+use super::shared::Shared;
+
+/// Long enough for an election, and for the first start, at which a node waits 5 s for peers that are missing.
+const TIMEOUT: Duration = Duration::from_secs(30);
+
+pub(super) struct ReplicaSettings<A> {
+    pub(super) timeout: Duration,
+    pub(super) snapshots: SnapshotPolicy,
+    application: PhantomData<fn() -> A>,
+}
+
+impl<A> ReplicaSettings<A> {
+    pub(super) fn new() -> Self {
+        ReplicaSettings { timeout: TIMEOUT, snapshots: SnapshotPolicy::default(), application: PhantomData }
+    }
+
+    /// The settings of the home group, on a node whose other groups have these settings.
+    pub(super) fn of_home<H>(&self) -> ReplicaSettings<H> {
+        ReplicaSettings { timeout: self.timeout, snapshots: self.snapshots.clone(), ..ReplicaSettings::new() }
+    }
+
+    #[expect(clippy::unused_self)]
+    pub(super) fn service(&self, router: Arc<Router>, shared: Arc<Shared>) -> Arc<ReplicaService<A>> {
+        ReplicaService::new(router, shared)
+    }
+}
+
+impl<A> Clone for ReplicaSettings<A> {
+    fn clone(&self) -> Self {
+        ReplicaSettings { snapshots: self.snapshots.clone(), ..*self }
+    }
+}

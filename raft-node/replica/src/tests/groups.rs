@@ -1,0 +1,169 @@
+//! Replicas beside the home group of their nodes.
+
+use futures_util::future::join_all;
+use raft_core::{GroupId, NodeId};
+use raft_node_api::protocol::{Request, Response};
+use raft_node_cluster::status::fetch_group;
+use raft_node_runtime::GroupError;
+use serde::{Deserialize, Serialize};
+use tokio::time::Instant;
+
+use super::{HOUR, soon};
+use crate::groups::{Groups, Opener};
+use crate::testing::TestCluster;
+use crate::{App, Replica, ReplicaBuilder, ReplicaError, checksum};
+
+pub(super) const ONE: GroupId = GroupId(1 << 32);
+pub(super) const TWO: GroupId = GroupId(1 << 32 | 1);
+
+#[derive(Default, Serialize, Deserialize)]
+pub(super) struct Sum(u64);
+
+impl App for Sum {
+    type Command = u64;
+    type Reply = u64;
+    const VERSION: u32 = 1;
+
+    fn apply(&mut self, add: u64) -> u64 {
+        self.0 = self.0.checked_add(add).expect("the sum is small");
+        self.0
+    }
+
+    fn needs(add: &u64) -> u32 {
+        (*add == 100).into()
+    }
+
+    fn checksum(&self) -> Option<u64> {
+        checksum(self)
+    }
+}
+
+pub(super) async fn cluster(nodes: u64) -> TestCluster<Sum> {
+    let home = |_| ReplicaBuilder::<Sum>::for_groups().with_home(Sum::default()).0;
+    TestCluster::start_with(nodes, home).await.unwrap()
+}
+
+pub(super) fn groups_of<A: App>(cluster: &TestCluster<Sum>, id: u64) -> Groups<A> {
+    let (_, settings) = ReplicaBuilder::<A>::for_groups().with_home(Sum::default());
+    Groups::new(&cluster.node(NodeId(id)).unwrap(), settings)
+}
+
+/// Opens the `group` on these nodes, which are its founders.
+pub(super) async fn found<A: App + Default>(nodes: &[Groups<A>], group: GroupId) -> Vec<Replica<A>> {
+    let founders = || nodes.iter().map(|groups| groups.node().id());
+    let open = async |groups: &Groups<A>| {
+        groups.open(group, groups.options().founders(founders()), Opener::in_memory(A::default)).await.unwrap()
+    };
+    join_all(nodes.iter().map(open)).await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn each_group_has_its_own_state_versions_checksums_and_members() {
+    let mut cluster = cluster(3).await;
+    let (spare, address) = cluster.start_spare().await.unwrap();
+    cluster.leader().await.unwrap().add_learner(spare, &address).await.unwrap();
+    cluster.node(spare).unwrap().ready().await.unwrap();
+    let nodes = [1, 2, 3, 4].map(|id| groups_of::<Sum>(&cluster, id));
+    let first = found(&nodes[..2], ONE).await;
+    // The first nodes know the address of this founder only from the home group.
+    let second = found(&nodes[1..], TWO).await;
+    for copy in &first {
+        copy.submit(1).await.unwrap();
+    }
+    for copy in &second {
+        copy.submit(100).await.unwrap();
+    }
+    assert_eq!(cluster.node(NodeId(2)).unwrap().read(|sum| sum.0).await, Ok(0));
+    assert_eq!(second[0].read(|sum| sum.0).await, Ok(300));
+    assert_eq!([&first[1], &second[0]].map(|copy| copy.node.shared.events.required_version()), [0, 1]);
+    second[2].verify().await.unwrap();
+
+    let joined = nodes[3].open(ONE, nodes[3].options().join(true), Opener::in_memory(Sum::default)).await.unwrap();
+    first[1].replace_member(NodeId(1), spare, &address).await.unwrap();
+    assert_eq!(joined.submit(1).await, Ok(3));
+    assert_eq!(joined.raft().status().await.unwrap().membership.voters(), [2, 4].map(NodeId));
+    joined.verify().await.unwrap();
+}
+
+#[tokio::test]
+async fn a_group_that_is_closed_or_has_panicked_stops_no_other() {
+    let cluster = cluster(1).await;
+    let nodes = [groups_of::<Sum>(&cluster, 1)];
+    let (first, second) = (found(&nodes, ONE).await.remove(0), found(&nodes, TWO).await.remove(0));
+    assert_eq!(first.submit(1).await, Ok(1));
+    let mut events = first.events();
+    first.shutdown().await.unwrap();
+    while soon(events.changed()).await.is_ok() {}
+    assert_eq!(first.submit(1).await, Err(ReplicaError::Stopped));
+
+    let first = found(&nodes, ONE).await.remove(0);
+    assert_eq!(first.submit(1).await, Ok(2));
+    first.submit(u64::MAX).await.unwrap_err();
+    assert!(first.stopped().await.unwrap_err().to_string().contains("the sum is small"));
+    let panicking = nodes[0].open(ONE, nodes[0].options(), Opener::in_memory(|| panic!("no state"))).await;
+    assert!(panicking.unwrap_err().to_string().contains("no state"));
+
+    assert_eq!(second.submit(5).await, Ok(5));
+    assert_eq!(cluster.node(NodeId(1)).unwrap().submit(7).await, Ok(7));
+}
+
+#[tokio::test]
+async fn the_files_of_a_group_go_with_its_log_and_only_with_that() {
+    let cluster = cluster(1).await;
+    let nodes = [groups_of::<Sum>(&cluster, 1)];
+    let groups = &nodes[0];
+    let copy = found(&nodes, ONE).await.remove(0);
+    copy.submit(100).await.unwrap();
+    let (folder, marker) = (groups.folder(ONE), groups.folder(ONE).join("replica"));
+    assert!(matches!(groups.delete(ONE, async { Ok(()) }).await, Err(GroupError::Exists { .. })));
+    copy.shutdown().await.unwrap();
+    assert!(matches!(groups.delete(ONE, async { Err(GroupError::Home) }).await, Err(GroupError::Home)));
+    assert!(marker.exists());
+
+    // A crash before the log was deleted, and one after.
+    let leaving = folder.with_extension("leaving");
+    std::fs::rename(&folder, &leaving).unwrap();
+    groups.finish_deletions().await.unwrap();
+    assert!(marker.exists());
+    std::fs::rename(&folder, &leaving).unwrap();
+    groups.node().delete_group(ONE).await.unwrap();
+    groups.finish_deletions().await.unwrap();
+    assert!(!folder.exists() && !leaving.exists());
+
+    found(&nodes, TWO).await[0].shutdown().await.unwrap();
+    let node = groups.node().clone();
+    groups.delete(TWO, async move { node.delete_group(TWO).await }).await.unwrap();
+    assert_eq!(std::fs::read_dir(folder.parent().unwrap()).unwrap().count(), 0);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_member_without_a_copy_is_served_and_a_stranger_is_not() {
+    const ALIAS: GroupId = GroupId(7);
+    let mut cluster = cluster(2).await;
+    let (stranger, _) = cluster.start_spare().await.unwrap();
+    let nodes = [1, 2, stranger.0].map(|id| groups_of::<Sum>(&cluster, id));
+    let copy = found(&nodes[..1], ONE).await.remove(0);
+    copy.submit(100).await.unwrap();
+    let ask = async |from: usize, request: Request| loop {
+        let forwarder = &nodes[from].home_router().forwarder;
+        if let Ok(response) = forwarder.ask(NodeId(1), &request, Instant::now() + HOUR).await {
+            break response;
+        }
+        tokio::time::sleep(super::POLL_INTERVAL).await;
+    };
+    let write =
+        |group| Request::Write { group, command: crate::format::encode(crate::format::COMMAND, &1).unwrap().into() };
+    assert_eq!(soon(ask(1, write(ALIAS))).await, Response::NoGroup);
+
+    let elsewhere = Response::BadRequest("elsewhere".to_owned());
+    let refusal = elsewhere.clone();
+    nodes[0].resolve_with(move |_, request| if request.group() == ALIAS { Ok(ONE) } else { Err(refusal.clone()) });
+    assert_eq!(soon(ask(1, write(TWO))).await, elsewhere);
+    for group in [ONE, ALIAS] {
+        assert!(matches!(soon(ask(1, write(group))).await, Response::Done(_)));
+        assert!(!matches!(soon(ask(2, write(group))).await, Response::Done(_)));
+    }
+    assert_eq!(copy.read(|sum| sum.0).await, Ok(102));
+    let status = fetch_group(&nodes[1].home_router().forwarder, NodeId(1), ALIAS, Instant::now() + HOUR).await;
+    assert_eq!(status.unwrap().members.len(), 1);
+}
