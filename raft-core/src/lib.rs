@@ -118,7 +118,7 @@ pub use types::{
     EntryError, EntryKind, EntryRef, Envelope, Event, Fetch, FetchId, FollowerStatus, GroupId, HardState, Heartbeat,
     HeartbeatReply, Input, Instant, Lease, LogId, LogIndex, MemberRole, Membership, MembershipChange, MembershipError,
     Message, NodeId, Output, ProposeError, Proposed, Quiesce, ReadError, ReadId, ReadIndex, ReadIndexReply,
-    ReadOutcome, Recovered, Restore, Role, Segment, SendSnapshot, SnapshotId, SnapshotMeta, SnapshotReceived,
-    SnapshotStatus, Status, StepDownReason, Term, TimeoutNow, TransferError, VoteReply, VoteRequest, WakeReason, Write,
-    WriteSeq,
+    ReadOutcome, Recovered, RecoveredLog, Restore, Role, Segment, SendSnapshot, SnapshotId, SnapshotMeta,
+    SnapshotReceived, SnapshotStatus, Status, StepDownReason, Term, TimeoutNow, TransferError, VoteReply, VoteRequest,
+    WakeReason, Write, WriteError, WriteSeq,
 };

@@ -175,6 +175,7 @@ pub use error::{RecordDamage, StorageError};
 pub use journal::{JournalOptions, JournalReader, JournalStorage};
 pub use memory::{MemoryReader, MemoryStorage};
 pub use metrics::StorageMetrics;
+pub use outline::advance;
 pub use rocks::{
     Acquaintance, FramingError, Health, Identity, KnownPeers, Options, RocksReader, RocksStorage, check_framing,
     cut_unfinished_write, ingested_paths,

@@ -1,8 +1,7 @@
 //! The traits of a storage and its readers, and what recovery returns.
 
-use raft_core::{
-    Entries, GroupId, HardState, LogId, LogIndex, Membership, NodeId, Recovered, Segment, SnapshotMeta, Term, Write,
-};
+pub use raft_core::RecoveredLog;
+use raft_core::{Entries, GroupId, LogIndex, NodeId, Segment, Write};
 
 use crate::error::{RecordDamage, StorageError};
 
@@ -14,7 +13,8 @@ use crate::error::{RecordDamage, StorageError};
 ///
 /// - Writes of a group become durable in the order in which they were given, and each one entirely or not at all.
 /// - A write is refused with [`StorageError::BadWrite`] when it would do any of the following. No correct caller does:
-///   a store that accepted such a write would turn a caller's defect into lost data.
+///   a store that accepted such a write would turn a caller's defect into lost data. [`advance`](crate::advance) makes
+///   these checks.
 ///   - Leave a gap in the log, or truncate it at its start or before.
 ///   - Move the start of the log back, or change the term of the entry there.
 ///   - Lower a term, of the log or of the hard state.
@@ -150,89 +150,5 @@ impl Found {
         let (group, first) = (self.group, head.first_index());
         self.entries.push(head).map_err(|_| StorageError::Record { group, first, what: RecordDamage::Term })?;
         Ok(more)
-    }
-}
-
-/// State of a group's log and its hard state, without the entries: all that the core needs to know when it starts.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct RecoveredLog {
-    /// Term and vote.
-    pub hard_state: HardState,
-    /// The entry before the first one of the log; [`LogId::ZERO`] unless a prefix was purged.
-    pub log_start: LogId,
-    /// Membership as of `log_start`; `None` if none was stored, as in a log that was never compacted.
-    pub membership: Option<Membership>,
-    /// The memberships in the log, oldest first: each entry of kind [`Membership`](raft_core::EntryKind::Membership).
-    pub changes: Vec<(LogIndex, Membership)>,
-    /// The first entry of each term in the log, oldest first.
-    pub runs: Vec<LogId>,
-    /// Index of the last entry; `log_start.index` when the log is empty.
-    pub last_index: LogIndex,
-    /// Size of the log's entries in bytes, entry headers included.
-    pub bytes: u64,
-}
-
-impl RecoveredLog {
-    /// Turns it into the [`Recovered`] state from which a core starts.
-    ///
-    /// `applied` is the last index that the state machine has applied, and `restored` the last snapshot that it has
-    /// taken over from a leader.
-    ///
-    /// `founders` is the membership with which the group began, the same at each start: a log that was never compacted
-    /// holds only later changes to it. Without it the server would be a member of no cluster, and never stand for
-    /// election. A node that joined later passes an empty one ([`Membership::default`]).
-    ///
-    /// ```
-    /// use raft_core::{Config, GroupId, Input, Instant, LogIndex, Membership, NodeId, Raft};
-    /// use raft_storage::{Identity, Options, RocksStorage, Storage};
-    ///
-    /// # let dir = tempfile::tempdir()?;
-    /// # let dir = dir.path();
-    /// let founders = Membership::of_voters([NodeId(1)]);
-    /// for life in 1..=3 {
-    ///     let mut storage = RocksStorage::open(dir, &Identity::new("demo", NodeId(1)), &Options::default())?;
-    ///     let log = storage.recover(GroupId::FIRST)?;
-    ///     // A state machine that keeps nothing gets the whole log again.
-    ///     let recovered = log.into_recovered(founders.clone(), LogIndex::ZERO, None);
-    ///     let mut core = Raft::new(Config::new(NodeId(1), 0), recovered, Instant(0))?;
-    ///
-    ///     let now = core.deadline();
-    ///     core.step(now, Input::Wake);
-    ///     while let Some(write) = core.take_output().write {
-    ///         let seq = write.seq;
-    ///         storage.write(&[(GroupId::FIRST, write)])?;
-    ///         core.step(now, Input::Persisted(seq));
-    ///     }
-    ///     // Each leader begins with an entry of its own.
-    ///     assert!(core.is_leader());
-    ///     assert_eq!(core.last_index(), LogIndex(life));
-    /// }
-    /// # Ok::<(), Box<dyn std::error::Error>>(())
-    /// ```
-    pub fn into_recovered(self, founders: Membership, applied: LogIndex, restored: Option<SnapshotMeta>) -> Recovered {
-        Recovered {
-            hard_state: self.hard_state,
-            log_start: self.log_start,
-            runs: self.runs,
-            last_index: self.last_index,
-            applied,
-            membership: self.membership.unwrap_or(founders),
-            changes: self.changes,
-            restored,
-        }
-    }
-
-    /// Term and index of the last entry; `log_start` when the log is empty.
-    pub fn last(&self) -> LogId {
-        LogId::new(self.runs.last().unwrap_or(&self.log_start).term, self.last_index)
-    }
-
-    /// Term of the entry at `index`, if that is in the log or just before it.
-    pub fn term_at(&self, index: LogIndex) -> Option<Term> {
-        if index == self.log_start.index {
-            return Some(self.log_start.term);
-        }
-        let run = self.runs.partition_point(|run| run.index <= index).checked_sub(1)?;
-        (index <= self.last_index).then(|| self.runs[run].term)
     }
 }

@@ -8,6 +8,7 @@ mod io;
 mod membership;
 mod message;
 mod status;
+mod stored;
 mod voters;
 
 pub use change::*;
@@ -18,4 +19,5 @@ pub use io::*;
 pub use membership::*;
 pub use message::*;
 pub use status::*;
+pub use stored::*;
 pub(crate) use voters::*;

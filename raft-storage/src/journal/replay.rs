@@ -6,7 +6,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use raft_core::{GroupId, HardState, LogIndex, Segment};
+use raft_core::{GroupId, HardState, LogIndex, Segment, WriteError};
 
 use super::file::{self, FORMAT, PAGE, SegmentFile, Title, Titled};
 use super::frame::{self, Place};
@@ -16,7 +16,6 @@ use super::record::{self, Piece, Record, Start};
 use super::spans::Spans;
 use crate::error::StorageError;
 use crate::mark::{MarkFile, Position};
-use crate::outline::{self, Misfit};
 use crate::rocks::Identity;
 use crate::storage::RecoveredLog;
 
@@ -417,9 +416,9 @@ impl Replay<'_> {
             }
             let appended = if let Some(last) = spans.end_of(location.first) {
                 end_of_span = last.index;
-                outline::append_span(&mut log, location.first, last)
+                log.append_span(location.first, last)
             } else {
-                outline::append(&mut log, &index::read(file, group, location)?)
+                log.append(&index::read(file, group, location)?)
             };
             appended.map_err(|misfit| self.misfit(group, &log, location, misfit))?;
         }
@@ -430,9 +429,9 @@ impl Replay<'_> {
         Ok(log)
     }
 
-    fn misfit(&self, group: GroupId, log: &RecoveredLog, location: Location, misfit: Misfit) -> StorageError {
+    fn misfit(&self, group: GroupId, log: &RecoveredLog, location: Location, misfit: WriteError) -> StorageError {
         match misfit {
-            Misfit::Gap => StorageError::Gap { group, expected: log.last_index.next(), found: location.first },
+            WriteError::Gap => StorageError::Gap { group, expected: log.last_index.next(), found: location.first },
             other => damaged(
                 self.dir,
                 location.segment,

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use raft_core::{GroupId, LogIndex};
+use raft_core::{GroupId, LogIndex, WriteError};
 use rocksdb::{DB, IteratorMode, ReadOptions};
 
 use super::bounds::Bounds;
@@ -12,7 +12,7 @@ use super::record::{Generation, HEADER, Key, NO_LINK, Record};
 use super::waste::Ledger;
 use super::{META, Options, RECORDS, check_iterator, column, read_error};
 use crate::error::{RecordDamage, StorageError};
-use crate::outline::{self, Misfit, Outline};
+use crate::outline::{self, Outline};
 
 /// What the writer knows about a group.
 #[derive(Debug)]
@@ -150,9 +150,9 @@ fn add(state: &mut GroupState, key: Key, record: &Record<'_>, ledger: &mut Ledge
             format!("it has term {current_term}, but the log has entries of term {last}"),
         ));
     }
-    outline::append(outline, &segment).map_err(|misfit| match misfit {
-        Misfit::Membership(index, error) => damaged(RecordDamage::Membership { index, error }),
-        Misfit::NewerTerm | Misfit::Gap | Misfit::LowerTerm => damaged(RecordDamage::Term),
+    outline.append(&segment).map_err(|misfit| match misfit {
+        WriteError::Membership(index, error) => damaged(RecordDamage::Membership { index, error }),
+        _ => damaged(RecordDamage::Term),
     })?;
     outline.bytes = state.positions.bytes();
     Ok(())
