@@ -13,7 +13,7 @@ use raft_core::{Envelope, GroupId, NodeId};
 use tokio::sync::mpsc;
 
 use crate::transport::{Inbound, Transport};
-use crate::wire::snapshot::{OutgoingSnapshot, Refusal, SNAPSHOT_CHUNK, SnapshotError, SnapshotReceiver};
+use crate::wire::snapshot::{OutgoingSnapshot, ReceiveError, SNAPSHOT_CHUNK, SendError, SnapshotReceiver};
 
 /// The wires. Cheap to clone; all clones are the same network.
 #[derive(Clone, Debug, Default)]
@@ -228,25 +228,25 @@ fn carry(
     from: NodeId,
     data_dir: u128,
     outgoing: &mut OutgoingSnapshot,
-) -> Result<(), SnapshotError> {
+) -> Result<(), SendError> {
     outgoing.begin();
     let OutgoingSnapshot { to, header, source, progress, .. } = outgoing;
     let is_whole = || {
         let whole = network.state.lock().is_whole(from, *to);
-        if whole { Ok(()) } else { Err(SnapshotError::Lost("the link is cut".into())) }
+        if whole { Ok(()) } else { Err(SendError::Lost("the link is cut".into())) }
     };
     is_whole()?;
     let receiver = network.state.lock().receivers.get(to).cloned();
-    let receiver = receiver.ok_or_else(|| SnapshotError::Refused("no snapshots are taken there".into()))?;
-    let refused = |reason: Refusal| SnapshotError::Refused(reason.to_string());
+    let receiver = receiver.ok_or_else(|| SendError::Refused("no snapshots are taken there".into()))?;
+    let refused = |reason: ReceiveError| SendError::Refused(reason.to_string());
     let (mut offset, mut sink) = receiver.begin_from(from, data_dir, header).map_err(refused)?;
     let mut chunk = vec![0; SNAPSHOT_CHUNK];
     while offset < header.end() {
         progress.reach(offset);
         is_whole()?;
-        match source.read_at(offset, &mut chunk).map_err(SnapshotError::Source)? {
+        match source.read_at(offset, &mut chunk).map_err(SendError::Source)? {
             0 if header.is_growing => break,
-            0 => return Err(SnapshotError::Source(std::io::ErrorKind::UnexpectedEof.into())),
+            0 => return Err(SendError::Source(std::io::ErrorKind::UnexpectedEof.into())),
             n => {
                 sink.write(&chunk[..n]).map_err(refused)?;
                 offset += n as u64;

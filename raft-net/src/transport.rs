@@ -7,7 +7,7 @@ use bytes::Bytes;
 use raft_core::{Envelope, GroupId, NodeId};
 
 use crate::wire::close::CloseCode;
-use crate::wire::snapshot::{OutgoingSnapshot, SnapshotError, SnapshotReceiver};
+use crate::wire::snapshot::{OutgoingSnapshot, SendError, SnapshotReceiver};
 
 /// An event from the network for the node.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -91,9 +91,9 @@ pub trait Transport: Send {
     /// Sends a snapshot in the background, with the lowest priority; this may take minutes. Never blocks.
     ///
     /// A failed transfer is not retried, but sending the same snapshot again resumes where it broke off. The default
-    /// implementation fails with [`SnapshotError::Unsupported`].
+    /// implementation fails with [`SendError::Unsupported`].
     fn send_snapshot(&mut self, outgoing: OutgoingSnapshot) {
-        (outgoing.done)(Err(SnapshotError::Unsupported));
+        (outgoing.done)(Err(SendError::Unsupported));
     }
 
     /// Sets the receiver for snapshots from other nodes. Until then they are refused.

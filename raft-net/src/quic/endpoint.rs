@@ -43,7 +43,7 @@ use crate::transport::{Inbound, Transport};
 use crate::wire::close::CloseCode;
 use crate::wire::codec::MAX_ABOUT;
 use crate::wire::incarnation::{OwnIncarnation, PeerCheck};
-use crate::wire::snapshot::{OutgoingSnapshot, SnapshotError, SnapshotReceiver};
+use crate::wire::snapshot::{OutgoingSnapshot, SendError, SnapshotReceiver};
 
 /// How long [`QuicTransport::close`] waits for peers to confirm.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
@@ -473,7 +473,7 @@ impl Transport for QuicTransport {
     fn send_snapshot(&mut self, outgoing: OutgoingSnapshot) {
         match self.links.get(&outgoing.to) {
             Some(link) => drop(self.runtime.spawn(transfer::send(self.shared.clone(), link.clone(), outgoing))),
-            None => (outgoing.done)(Err(SnapshotError::Lost("not a peer".into()))),
+            None => (outgoing.done)(Err(SendError::Lost("not a peer".into()))),
         }
     }
 

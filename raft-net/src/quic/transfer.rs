@@ -21,7 +21,7 @@ use crate::text::harmless;
 use crate::wire::close::CloseCode;
 use crate::wire::frame::{FrameError, FrameSink};
 use crate::wire::snapshot::{
-    HEADER_LIMIT, OutgoingSnapshot, REASON_LIMIT, RECEIVED_CHUNK, Refusal, SNAPSHOT_CHUNK, SnapshotError,
+    HEADER_LIMIT, OutgoingSnapshot, REASON_LIMIT, RECEIVED_CHUNK, ReceiveError, SNAPSHOT_CHUNK, SendError,
     SnapshotHeader, SnapshotProgress, SnapshotSink, SnapshotSource, decode_snapshot_header, encode_snapshot_header,
 };
 
@@ -59,7 +59,7 @@ pub(crate) async fn send(shared: Arc<Shared>, link: Arc<Link>, mut outgoing: Out
     let OutgoingSnapshot { to, header, source, progress, done } = outgoing;
     let source = Reading(Some(source));
     let sent = async {
-        let connection = link.connection().ok_or_else(|| SnapshotError::Lost("not connected".into()))?;
+        let connection = link.connection().ok_or_else(|| SendError::Lost("not connected".into()))?;
         let mut transfer = Sending { shared: &shared, place, connection, source, header: &header, to };
         transfer.run(&progress).await
     };
@@ -110,7 +110,7 @@ impl Drop for Reading {
 struct Writing(Option<Box<dyn SnapshotSink>>);
 
 impl Writing {
-    fn take(mut self) -> Result<Box<dyn SnapshotSink>, Refusal> {
+    fn take(mut self) -> Result<Box<dyn SnapshotSink>, ReceiveError> {
         self.0.take().ok_or_else(|| "gone".into())
     }
 }
@@ -133,14 +133,14 @@ struct Sending<'a> {
     to: NodeId,
 }
 
-fn lost(error: impl std::fmt::Display) -> SnapshotError {
-    SnapshotError::Lost(harmless(&error.to_string()))
+fn lost(error: impl std::fmt::Display) -> SendError {
+    SendError::Lost(harmless(&error.to_string()))
 }
 
 impl Sending<'_> {
-    async fn run(&mut self, progress: &SnapshotProgress) -> Result<(), SnapshotError> {
+    async fn run(&mut self, progress: &SnapshotProgress) -> Result<(), SendError> {
         let stall = self.shared.limits.snapshot_stall;
-        let opened = timeout(stall, self.connection.open_bi()).await.map_err(|_| SnapshotError::Stalled)?;
+        let opened = timeout(stall, self.connection.open_bi()).await.map_err(|_| SendError::Stalled)?;
         let (mut stream, mut answers) = opened.map_err(lost)?;
         let _ = stream.set_priority(PRIORITY);
         let done = self.talk(&mut stream, &mut answers, progress).await;
@@ -156,11 +156,11 @@ impl Sending<'_> {
         stream: &mut SendStream,
         answers: &mut RecvStream,
         progress: &SnapshotProgress,
-    ) -> Result<(), SnapshotError> {
+    ) -> Result<(), SendError> {
         let stall = self.shared.limits.snapshot_stall;
         let mut sink = FrameSink::new();
         if !encode_snapshot_header(self.shared.node, self.to, self.header, &mut sink) {
-            return Err(SnapshotError::Refused("what is known of the members does not fit into a header".into()));
+            return Err(SendError::Refused("what is known of the members does not fit into a header".into()));
         }
         let mut head = Vec::new();
         sink.take_into(&mut head);
@@ -169,12 +169,12 @@ impl Sending<'_> {
         read_verdict(answers, stall, Some(&mut offset)).await?;
         let begin = u64::from_le_bytes(offset);
         if begin > self.header.end() {
-            return Err(SnapshotError::Nonsense("it has more than there is"));
+            return Err(SendError::Nonsense("it has more than there is"));
         }
         progress.reach(begin);
         self.send_from(begin, stream, progress).await.or_else(|error| {
             // The receiver may have refused the rest; its reason is read below.
-            if matches!(error, SnapshotError::Lost(_)) && self.connection.close_reason().is_none() {
+            if matches!(error, SendError::Lost(_)) && self.connection.close_reason().is_none() {
                 Ok(())
             } else {
                 Err(error)
@@ -196,7 +196,7 @@ impl Sending<'_> {
         mut offset: u64,
         stream: &mut SendStream,
         progress: &SnapshotProgress,
-    ) -> Result<(), SnapshotError> {
+    ) -> Result<(), SendError> {
         let mut due = Instant::now();
         let (rate, stall) = (self.shared.limits.snapshot_bytes_per_second, self.shared.limits.snapshot_stall);
         let most = chunk_bytes(rate, stall);
@@ -211,7 +211,7 @@ impl Sending<'_> {
             due = due.max(Instant::now().checked_sub(MADE_UP_FOR).unwrap_or(due));
             match read {
                 0 if self.header.is_growing => break,
-                0 => return Err(SnapshotError::Source(io::ErrorKind::UnexpectedEof.into())),
+                0 => return Err(SendError::Source(io::ErrorKind::UnexpectedEof.into())),
                 _ => {}
             }
             if rate > 0 {
@@ -224,7 +224,7 @@ impl Sending<'_> {
                 }
                 drain_until(&self.connection, &self.shared.limits, stream.write_all(burst))
                     .await
-                    .ok_or(SnapshotError::Stalled)?
+                    .ok_or(SendError::Stalled)?
                     .map_err(lost)?;
             }
             offset += read as u64;
@@ -265,9 +265,9 @@ impl Reading {
         mut chunk: Vec<u8>,
         wanted: usize,
         round_trip: Duration,
-    ) -> Result<(Vec<u8>, usize, Duration), SnapshotError> {
+    ) -> Result<(Vec<u8>, usize, Duration), SendError> {
         let Some(mut source) = self.0.take() else {
-            return Err(SnapshotError::Source(io::Error::other("gone")));
+            return Err(SendError::Source(io::Error::other("gone")));
         };
         let read = spawn_blocking(move || {
             source.note_round_trip(round_trip);
@@ -275,7 +275,7 @@ impl Reading {
             let spread = source.spread();
             Ok((source, (chunk, done, spread)))
         });
-        let (source, read) = read.await.map_err(io::Error::other).flatten().map_err(SnapshotError::Source)?;
+        let (source, read) = read.await.map_err(io::Error::other).flatten().map_err(SendError::Source)?;
         self.0 = Some(source);
         Ok(read)
     }
@@ -305,8 +305,8 @@ async fn drain_until<T>(connection: &Connection, limits: &Limits, work: impl Fut
 async fn within<T, E: std::fmt::Display>(
     stall: Duration,
     work: impl Future<Output = Result<T, E>>,
-) -> Result<T, SnapshotError> {
-    timeout(stall, work).await.map_err(|_| SnapshotError::Stalled)?.map_err(lost)
+) -> Result<T, SendError> {
+    timeout(stall, work).await.map_err(|_| SendError::Stalled)?.map_err(lost)
 }
 
 /// Reads the receiver's answer: yes, followed by the bytes for `behind`; or no, with the reason, which becomes the
@@ -315,7 +315,7 @@ async fn read_verdict(
     answers: &mut RecvStream,
     patience: Duration,
     behind: Option<&mut [u8]>,
-) -> Result<(), SnapshotError> {
+) -> Result<(), SendError> {
     let mut verdict = [0];
     within(patience, answers.read_exact(&mut verdict)).await?;
     match verdict {
@@ -328,9 +328,9 @@ async fn read_verdict(
             within(patience, answers.read_exact(&mut length)).await?;
             let mut reason = vec![0; usize::from(u16::from_le_bytes(length)).min(REASON_LIMIT)];
             within(patience, answers.read_exact(&mut reason)).await?;
-            Err(SnapshotError::Refused(harmless(&String::from_utf8_lossy(&reason))))
+            Err(SendError::Refused(harmless(&String::from_utf8_lossy(&reason))))
         }
-        _ => Err(SnapshotError::Nonsense("neither yes nor no")),
+        _ => Err(SendError::Nonsense("neither yes nor no")),
     }
 }
 
@@ -368,14 +368,14 @@ pub(crate) async fn receive(
 }
 
 enum Trouble {
-    Refused(Refusal),
+    Refused(ReceiveError),
     Gone(String),
     /// The peer is broken or hostile.
     Violation(String),
 }
 
-impl From<Refusal> for Trouble {
-    fn from(refusal: Refusal) -> Self {
+impl From<ReceiveError> for Trouble {
+    fn from(refusal: ReceiveError) -> Self {
         Trouble::Refused(refusal)
     }
 }
@@ -394,17 +394,19 @@ async fn receive_checked(
     length: usize,
 ) -> Result<(), Trouble> {
     let header = read_header(shared, peer, stream, length).await?;
-    let Some(receiver) = shared.receiver() else { return Err(Refusal::from("no snapshots are taken here").into()) };
+    let Some(receiver) = shared.receiver() else {
+        return Err(ReceiveError::from("no snapshots are taken here").into());
+    };
     let permit = shared
         .receiving
         .try_acquire()
-        .map_err(|_| Refusal::from("enough snapshots are being received; try again later"))?;
+        .map_err(|_| ReceiveError::from("enough snapshots are being received; try again later"))?;
     let mut place = Place::new(Some(permit), shared);
     let (end, is_growing) = (header.end(), header.is_growing);
     let begin = move || receiver.begin_from(peer, data_dir, &header).map(|(at, sink)| (at, Writing(Some(sink))));
     let (offset, mut sink) = blocking(begin).await?;
     if offset > end {
-        return Err(Refusal::from("more is here than there is").into());
+        return Err(ReceiveError::from("more is here than there is").into());
     }
     reply
         .write_all(&[&[0][..], &offset.to_le_bytes()].concat())
@@ -443,7 +445,7 @@ async fn read_header(
     length: usize,
 ) -> Result<SnapshotHeader, Trouble> {
     let stall = shared.limits.snapshot_stall;
-    let gone = |error: SnapshotError| Trouble::Gone(error.to_string());
+    let gone = |error: SendError| Trouble::Gone(error.to_string());
     if length > HEADER_LIMIT {
         return Err(FrameError::TooLarge { length, limit: HEADER_LIMIT }.into());
     }
@@ -498,7 +500,9 @@ impl Arriving<'_> {
 }
 
 /// Runs `work` on a thread that may wait for the disk.
-async fn blocking<T: Send + 'static>(work: impl FnOnce() -> Result<T, Refusal> + Send + 'static) -> Result<T, Trouble> {
+async fn blocking<T: Send + 'static>(
+    work: impl FnOnce() -> Result<T, ReceiveError> + Send + 'static,
+) -> Result<T, Trouble> {
     match spawn_blocking(work).await {
         Ok(done) => done.map_err(Trouble::Refused),
         Err(panic) => Err(Trouble::Refused(panic.into())),

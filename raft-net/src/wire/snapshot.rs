@@ -69,7 +69,7 @@ impl SnapshotHeader {
 /// Why a snapshot did not arrive.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
-pub enum SnapshotError {
+pub enum SendError {
     /// There is no connection to the receiver, or it was lost. Try again when there is one.
     #[error("the connection to the receiver is gone: {0}")]
     Lost(String),
@@ -123,7 +123,7 @@ pub trait SnapshotSource: Send {
 }
 
 /// Why a snapshot is refused; the sender is told.
-pub type Refusal = Box<dyn std::error::Error + Send + Sync>;
+pub type ReceiveError = Box<dyn std::error::Error + Send + Sync>;
 
 /// Accepts snapshots from other nodes. Called on threads that may block.
 pub trait SnapshotReceiver: Send + Sync + fmt::Debug {
@@ -134,7 +134,7 @@ pub trait SnapshotReceiver: Send + Sync + fmt::Debug {
     ///
     /// # Errors
     /// The snapshot is refused.
-    fn begin(&self, from: NodeId, header: &SnapshotHeader) -> Result<(u64, Box<dyn SnapshotSink>), Refusal>;
+    fn begin(&self, from: NodeId, header: &SnapshotHeader) -> Result<(u64, Box<dyn SnapshotSink>), ReceiveError>;
 
     /// [`begin`](Self::begin), with the data directory of the sender, as in
     /// [`Inbound::Messages`](crate::Inbound::Messages): by the time the snapshot has arrived, another node may have been
@@ -147,7 +147,7 @@ pub trait SnapshotReceiver: Send + Sync + fmt::Debug {
         from: NodeId,
         data_dir: u128,
         header: &SnapshotHeader,
-    ) -> Result<(u64, Box<dyn SnapshotSink>), Refusal> {
+    ) -> Result<(u64, Box<dyn SnapshotSink>), ReceiveError> {
         let _ = data_dir;
         self.begin(from, header)
     }
@@ -159,13 +159,13 @@ pub trait SnapshotSink: Send {
     ///
     /// # Errors
     /// The bytes cannot be stored: the transfer ends.
-    fn write(&mut self, chunk: &[u8]) -> Result<(), Refusal>;
+    fn write(&mut self, chunk: &[u8]) -> Result<(), ReceiveError>;
 
     /// Called when all bytes are here. Checks the snapshot.
     ///
     /// # Errors
     /// The snapshot is damaged, or cannot be taken over.
-    fn finish(self: Box<Self>) -> Result<(), Refusal>;
+    fn finish(self: Box<Self>) -> Result<(), ReceiveError>;
 }
 
 /// Progress of a transfer.
@@ -214,7 +214,7 @@ pub struct OutgoingSnapshot {
     /// Updated during the transfer.
     pub progress: Arc<SnapshotProgress>,
     /// Called exactly once, from any thread. `Ok`: the receiver has the whole snapshot, and has checked it.
-    pub done: Box<dyn FnOnce(Result<(), SnapshotError>) + Send>,
+    pub done: Box<dyn FnOnce(Result<(), SendError>) + Send>,
 }
 
 impl OutgoingSnapshot {

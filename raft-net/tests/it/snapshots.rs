@@ -8,7 +8,7 @@ use std::time::Duration;
 use raft_core::{GroupId, LogId, LogIndex, Membership, NodeId, SnapshotMeta, Term};
 use raft_net::memory::MemoryNetwork;
 use raft_net::snapshot::{
-    OutgoingSnapshot, Refusal, SNAPSHOT_CHUNK, SnapshotError, SnapshotHeader, SnapshotProgress, SnapshotReceiver,
+    OutgoingSnapshot, ReceiveError, SNAPSHOT_CHUNK, SendError, SnapshotHeader, SnapshotProgress, SnapshotReceiver,
     SnapshotSink, SnapshotSource, encode_snapshot_header,
 };
 use raft_net::{ALPN_NODE, FrameSink, Incarnation, Limits, OwnIncarnation, Reject, Transport};
@@ -77,7 +77,7 @@ struct Sink {
 }
 
 impl SnapshotReceiver for Receiver {
-    fn begin(&self, from: NodeId, header: &SnapshotHeader) -> Result<(u64, Box<dyn SnapshotSink>), Refusal> {
+    fn begin(&self, from: NodeId, header: &SnapshotHeader) -> Result<(u64, Box<dyn SnapshotSink>), ReceiveError> {
         if header.id == 13 {
             return Err("thirteen is not wanted\x1b[2J".into());
         }
@@ -91,14 +91,14 @@ impl SnapshotReceiver for Receiver {
         from: NodeId,
         data_dir: u128,
         header: &SnapshotHeader,
-    ) -> Result<(u64, Box<dyn SnapshotSink>), Refusal> {
+    ) -> Result<(u64, Box<dyn SnapshotSink>), ReceiveError> {
         self.data_dirs.lock().unwrap().push(data_dir);
         self.begin(from, header)
     }
 }
 
 impl SnapshotSink for Sink {
-    fn write(&mut self, chunk: &[u8]) -> Result<(), Refusal> {
+    fn write(&mut self, chunk: &[u8]) -> Result<(), ReceiveError> {
         if self.header.id == 14 {
             return Err("the disk is full".into());
         }
@@ -106,13 +106,13 @@ impl SnapshotSink for Sink {
         Ok(())
     }
 
-    fn finish(self: Box<Self>) -> Result<(), Refusal> {
+    fn finish(self: Box<Self>) -> Result<(), ReceiveError> {
         self.receiver.done.lock().unwrap().push((self.from, self.header));
         Ok(())
     }
 }
 
-type Sent = oneshot::Receiver<Result<(), SnapshotError>>;
+type Sent = oneshot::Receiver<Result<(), SendError>>;
 
 fn send(
     transport: &mut impl Transport,
@@ -128,7 +128,7 @@ fn send(
     (sent, progress)
 }
 
-async fn outcome(sent: Sent) -> Result<(), SnapshotError> {
+async fn outcome(sent: Sent) -> Result<(), SendError> {
     soon("the transfer ends", sent).await.expect("it is told")
 }
 
@@ -161,7 +161,7 @@ async fn a_snapshot_arrives_whole_while_messages_go_ahead() {
     let receiver = Receiver::default();
     let data = bytes(20 << 20);
     let (early, _) = send(&mut nodes[0].transport, 2, header(1, 5), plain(&data));
-    assert!(matches!(outcome(early).await, Err(SnapshotError::Refused(_))), "nobody takes snapshots yet");
+    assert!(matches!(outcome(early).await, Err(SendError::Refused(_))), "nobody takes snapshots yet");
     nodes[1].transport.receive_snapshots(Arc::new(receiver.clone()));
     let (sent, progress) = send(&mut nodes[0].transport, 2, header(1, data.len()), plain(&data));
     // Heartbeats do not wait for the snapshot.
@@ -178,7 +178,7 @@ async fn a_snapshot_arrives_whole_while_messages_go_ahead() {
     let (sent, _) = send(&mut nodes[1].transport, 1, header(2, 0), plain(&data));
     outcome(sent).await.unwrap();
     let (sent, _) = send(&mut nodes[1].transport, 9, header(2, 0), plain(&data));
-    assert!(matches!(outcome(sent).await, Err(SnapshotError::Lost(_))));
+    assert!(matches!(outcome(sent).await, Err(SendError::Lost(_))));
 }
 
 /// The window grows by an eighth at a time, which here takes twice the time of a stall.
@@ -233,13 +233,13 @@ async fn a_refusal_comes_with_its_reason() {
     for (id, reason) in [(13, r"thirteen is not wanted\u{1b}[2J"), (14, "the disk is full")] {
         let (sent, _) = send(&mut nodes[0].transport, 2, header(id, data.len()), plain(&data));
         match outcome(sent).await {
-            Err(SnapshotError::Refused(why)) => assert_eq!(why, reason),
+            Err(SendError::Refused(why)) => assert_eq!(why, reason),
             other => panic!("{other:?}"),
         }
     }
     // A source that has less than it says.
     let (sent, _) = send(&mut nodes[0].transport, 2, header(3, data.len() + 1), plain(&data));
-    assert!(matches!(outcome(sent).await, Err(SnapshotError::Source(_))));
+    assert!(matches!(outcome(sent).await, Err(SendError::Source(_))));
     assert_eq!(nodes[1].stats().rejected.iter().sum::<u64>(), 0, "the connection is as good as before");
 }
 
@@ -262,7 +262,7 @@ async fn a_transfer_that_broke_off_goes_on_where_it_was() {
     // The receiver goes down.
     nodes.pop();
     drop(resume);
-    assert!(matches!(outcome(sent).await, Err(SnapshotError::Lost(_))));
+    assert!(matches!(outcome(sent).await, Err(SendError::Lost(_))));
     let here = receiver.parts.lock().unwrap()[&1].len() as u64;
     assert!((1 << 20..data.len() as u64).contains(&here));
     nodes.push(Node::start(pki.config(2)));
@@ -302,7 +302,7 @@ async fn a_snapshot_that_is_still_being_made_arrives_to_its_end() {
     // The source fails: the receiver must not take what it has for the whole snapshot.
     let header = SnapshotHeader { is_growing: true, ..header(4, 0) };
     let (sent, progress) = send(&mut nodes[0].transport, 2, header, Source { fails_at: 1 << 20, ..plain(&data) });
-    assert!(matches!(outcome(sent).await, Err(SnapshotError::Source(_))) && !progress.is_complete());
+    assert!(matches!(outcome(sent).await, Err(SendError::Source(_))) && !progress.is_complete());
     // The next snapshot goes through.
     let (sent, _) = send(&mut nodes[0].transport, 2, self::header(5, data.len()), plain(&data));
     outcome(sent).await.unwrap();
@@ -386,7 +386,7 @@ async fn one_that_waits_for_whoever_makes_it_holds_up_no_others() {
         loop {
             let (sent, _) = send(&mut nodes[0].transport, 2, header(2, data.len()), plain(&data));
             match outcome(sent).await {
-                Err(SnapshotError::Refused(_)) => {}
+                Err(SendError::Refused(_)) => {}
                 other => return other.unwrap(),
             }
         }
@@ -566,7 +566,7 @@ async fn in_memory_it_is_the_same() {
     let (mut one, mut two) = (network.endpoint(NodeId(1), sender.clone()), network.endpoint(NodeId(2), sender));
     let (data, receiver) = (bytes(1 << 20), Receiver::default());
     let (sent, _) = send(&mut one, 2, header(1, data.len()), plain(&data));
-    assert!(matches!(outcome(sent).await, Err(SnapshotError::Refused(_))));
+    assert!(matches!(outcome(sent).await, Err(SendError::Refused(_))));
     two.receive_snapshots(Arc::new(receiver.clone()));
     let (resume, pause) = std::sync::mpsc::channel();
     let source = Source { pause: Some((512 << 10, pause)), ..plain(&data) };
@@ -579,7 +579,7 @@ async fn in_memory_it_is_the_same() {
     .await;
     network.cut(NodeId(1), NodeId(2));
     drop(resume);
-    assert!(matches!(outcome(sent).await, Err(SnapshotError::Lost(_))));
+    assert!(matches!(outcome(sent).await, Err(SendError::Lost(_))));
     network.heal_all();
     let (sent, _) = send(&mut one, 2, header(1, data.len()), plain(&data));
     outcome(sent).await.unwrap();

@@ -8,7 +8,9 @@ use std::sync::{Arc, Weak};
 
 use parking_lot::Mutex;
 use raft_core::{GroupId, LogIndex, NodeId, SnapshotReceived, Term};
-use raft_net::snapshot::{RECEIVED_CHUNK, Refusal, SnapshotHeader, SnapshotProgress, SnapshotReceiver, SnapshotSink};
+use raft_net::snapshot::{
+    RECEIVED_CHUNK, ReceiveError, SnapshotHeader, SnapshotProgress, SnapshotReceiver, SnapshotSink,
+};
 use raft_node_api::Staged;
 
 use super::directory::Directory;
@@ -71,7 +73,7 @@ impl Incoming {
 }
 
 impl SnapshotReceiver for Incoming {
-    fn begin(&self, from: NodeId, header: &SnapshotHeader) -> Result<(u64, Box<dyn SnapshotSink>), Refusal> {
+    fn begin(&self, from: NodeId, header: &SnapshotHeader) -> Result<(u64, Box<dyn SnapshotSink>), ReceiveError> {
         self.begin_from(from, 0, header)
     }
 
@@ -80,7 +82,7 @@ impl SnapshotReceiver for Incoming {
         from: NodeId,
         data_dir: u128,
         header: &SnapshotHeader,
-    ) -> Result<(u64, Box<dyn SnapshotSink>), Refusal> {
+    ) -> Result<(u64, Box<dyn SnapshotSink>), ReceiveError> {
         let shelf = self.shelves.lock().get(&header.group).cloned();
         // `presence` is bound first, so that it is dropped last.
         let Some(Shelf { presence, directory: Some(directory), events, metrics, stager }) = shelf else {
@@ -281,7 +283,7 @@ struct Parking {
 }
 
 impl Parking {
-    fn directory(&self) -> Result<Arc<Directory>, Refusal> {
+    fn directory(&self) -> Result<Arc<Directory>, ReceiveError> {
         self.directory.upgrade().ok_or_else(|| STOPPED.into())
     }
 }
@@ -299,7 +301,7 @@ impl Drop for Parking {
 }
 
 impl SnapshotSink for Sink {
-    fn write(&mut self, chunk: &[u8]) -> Result<(), Refusal> {
+    fn write(&mut self, chunk: &[u8]) -> Result<(), ReceiveError> {
         let Sink { header, file, offset, parking, claim, .. } = self;
         // If the group has been stopped, the part file stays, for when the group is opened again.
         let directory = parking.directory()?;
@@ -331,7 +333,7 @@ impl SnapshotSink for Sink {
         Ok(())
     }
 
-    fn finish(self: Box<Self>) -> Result<(), Refusal> {
+    fn finish(self: Box<Self>) -> Result<(), ReceiveError> {
         let Sink { events, mut header, file, offset, mut parking, claim, .. } = *self;
         header.size = offset;
         claim.progress.ends_at(offset);
@@ -362,7 +364,7 @@ fn arrived(
     header: SnapshotHeader,
     claim: &Claim,
     staged: Option<Staged>,
-) -> Result<(), Refusal> {
+) -> Result<(), ReceiveError> {
     let id = directory.arrived(&claim.part, claim.expected.clone(), header.size, staged)?;
     count(&claim.metrics.received);
     let SnapshotHeader { term, epoch, meta, .. } = header;

@@ -415,7 +415,7 @@ impl Manager {
         self.metrics.unsent.lock().remove(&to);
         tracing::info!(%to, %last, bytes = size, is_growing, "sending a snapshot");
         let (events, metrics, ours) = (self.events.clone(), self.metrics.clone(), progress.clone());
-        let done = move |sent: Result<(), raft_net::snapshot::SnapshotError>| {
+        let done = move |sent: Result<(), raft_net::snapshot::SendError>| {
             // A later transfer to the same follower may have taken this place.
             let mut outgoing = metrics.outgoing.lock();
             if outgoing.get(&to).is_some_and(|progress| Arc::ptr_eq(progress, &ours)) {
@@ -432,8 +432,8 @@ impl Manager {
                 }
                 Err(error) => {
                     let is_useless = match &error {
-                        raft_net::snapshot::SnapshotError::Refused(_) => ours.is_complete(),
-                        raft_net::snapshot::SnapshotError::Source(_) => true,
+                        raft_net::snapshot::SendError::Refused(_) => ours.is_complete(),
+                        raft_net::snapshot::SendError::Source(_) => true,
                         _ => false,
                     };
                     sender.upgrade().filter(|_| is_useless).inspect(|directory| directory.doubt(id));

@@ -33,7 +33,7 @@ impl Transport for Refusing {
     fn set_peers(&mut self, _: &BTreeMap<NodeId, String>) {}
     fn send_snapshot(&mut self, snapshot: OutgoingSnapshot) {
         snapshot.progress.reach(self.after);
-        (snapshot.done)(Err(raft_net::snapshot::SnapshotError::Refused("checksum".into())));
+        (snapshot.done)(Err(raft_net::snapshot::SendError::Refused("checksum".into())));
     }
 }
 
