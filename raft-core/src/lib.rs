@@ -40,7 +40,7 @@
 //!
 //! Whatever a peer sends, [`Raft::step`] neither panics nor fails: nonsense is dropped and reported as [`Event::Rejected`].
 //!
-//! # A complete driver
+//! # A driver in memory
 //!
 //! ```
 //! use raft_core::*;
@@ -87,6 +87,23 @@
 //! }
 //! assert!(applied.iter().all(|commands| commands[0] == b"hello"));
 //! ```
+//!
+//! # Across processes
+//!
+//! The example `processes` is a whole driver with a socket, files, restarts and snapshots, and needs no other crate of
+//! this project. A driver checks each [`Write`] with [`RecoveredLog::advance`], and restarts from
+//! [`RecoveredLog::into_recovered`].
+//!
+//! With the feature `serde`, any format of serde can carry these:
+//!
+//! | for | types |
+//! |---|---|
+//! | the network | [`Envelope`], and [`SnapshotReceived`] as the header of a snapshot |
+//! | the disk | [`Write`], [`HardState`], [`Entries`], [`Segment`], [`SnapshotMeta`], [`Membership`], [`RecoveredLog`], [`Recovered`] |
+//!
+//! Deserialising makes the checks of `raft-net`'s codec: of entries ([`Segment::unpack`]), of the lists of a membership,
+//! and of a snapshot's header ([`SnapshotMeta::can_be_sent_in`]). Only entries have checksums. The driver must limit the
+//! size of what it reads, and verify who has sent it.
 //!
 //! # Testing what is built on it
 //!

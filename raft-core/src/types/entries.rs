@@ -409,6 +409,15 @@ impl Entries {
         Entries { segments: Segments::None }
     }
 
+    /// Reads and verifies packed entries as [`Segment::unpack`] does. There are none if `buf` is empty.
+    ///
+    /// # Errors
+    /// The bytes are not what was packed: refuse the record or the frame that they came in.
+    #[inline]
+    pub fn unpack(first: LogIndex, buf: Bytes) -> Result<Entries, EntryError> {
+        Ok(Segment::unpack(first, buf)?.map(Entries::from).unwrap_or_default())
+    }
+
     /// Appends a segment.
     ///
     /// # Errors

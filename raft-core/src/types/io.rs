@@ -2,6 +2,9 @@
 
 use std::time::Duration;
 
+#[cfg(feature = "serde")]
+use serde::{Deserialize, Serialize};
+
 use crate::types::{Entries, Envelope, HardState, LogId, LogIndex, Membership, NodeId, Term, WriteSeq};
 
 /// Something that happened outside. See [`Raft::step`](crate::Raft::step).
@@ -52,16 +55,26 @@ pub enum Input {
 
 /// Identifies a received snapshot. The driver, which keeps the snapshot, chooses the number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[cfg_attr(feature = "serde", derive(Serialize, Deserialize))]
 pub struct SnapshotId(pub u64);
 
 /// Metadata of a snapshot, which replaces the log up to its last entry (paper, section 7). The start of a log is
 /// described by the same data.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+#[cfg_attr(feature = "serde", derive(Serialize, Deserialize))]
 pub struct SnapshotMeta {
     /// The last entry that the snapshot covers (the paper's `lastIncludedTerm` and `lastIncludedIndex`).
     pub last: LogId,
     /// Who belonged to the cluster as of that entry.
     pub membership: Membership,
+}
+
+impl SnapshotMeta {
+    /// Whether a leader of `term` can have such a snapshot: it covers at least one entry, its last entry is of no later
+    /// term, and neither term nor index is out of range. A transport checks this before it takes the snapshot's bytes.
+    pub fn can_be_sent_in(&self, term: Term) -> bool {
+        term <= Term::MAX && self.last.term <= term && (LogIndex(1)..=LogIndex::MAX).contains(&self.last.index)
+    }
 }
 
 /// A snapshot that a leader has sent. See [`Input::SnapshotReceived`].
@@ -203,6 +216,7 @@ impl Pending {
 /// Invariant: `entries` follow on what is left on the disk after the other changes. So they begin at `truncate_from` if
 /// that is set, and otherwise right after the last entry written before, or after `log_start` if no entry is left.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
+#[cfg_attr(feature = "serde", derive(Serialize, Deserialize))]
 pub struct Write {
     /// Number of this write.
     pub seq: WriteSeq,
@@ -551,6 +565,7 @@ pub enum Anomaly {
 
 /// What the stable storage and the state machine know when a server starts.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[cfg_attr(feature = "serde", derive(Serialize, Deserialize))]
 pub struct Recovered {
     /// Term and vote.
     pub hard_state: HardState,

@@ -26,7 +26,7 @@ use crate::types::{NodeId, Voters};
 /// while joint, it may be one of the `outgoing`, which becomes a learner afterwards); only members have information,
 /// and an identity other than 0.
 #[derive(Clone, Default, PartialEq, Eq, Hash)]
-#[cfg_attr(feature = "serde", derive(Serialize, Deserialize))]
+#[cfg_attr(feature = "serde", derive(Serialize))]
 #[cfg_attr(feature = "serde", serde(transparent))]
 pub struct Membership(Box<Lists>);
 
@@ -237,7 +237,12 @@ impl Membership {
         if !rest.is_empty() {
             return Err(MembershipError::Length);
         }
-        if membership.is_sound() { Ok(membership) } else { Err(MembershipError::Lists) }
+        membership.checked()
+    }
+
+    /// Refuses a membership from outside whose invariants do not hold.
+    fn checked(self) -> Result<Self, MembershipError> {
+        if self.is_sound() { Ok(self) } else { Err(MembershipError::Lists) }
     }
 
     /// Whether the invariants hold.
@@ -264,6 +269,13 @@ impl Membership {
 impl From<Lists> for Membership {
     fn from(lists: Lists) -> Self {
         Membership(Box::new(lists))
+    }
+}
+
+#[cfg(feature = "serde")]
+impl<'de> Deserialize<'de> for Membership {
+    fn deserialize<D: serde::Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        Membership::from(Lists::deserialize(deserializer)?).checked().map_err(serde::de::Error::custom)
     }
 }
 

@@ -14,6 +14,7 @@ pub(crate) const NO_EPOCH: u64 = 0;
 /// Every message carries the sender's `current_term`, so the rule "a newer term means: become a follower" is applied in
 /// one place, before the body is looked at (paper, section 5.1).
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
+#[cfg_attr(feature = "serde", derive(Serialize, Deserialize))]
 pub struct Envelope {
     /// The sender. The transport has verified it against the connection.
     pub from: NodeId,
@@ -27,6 +28,7 @@ pub struct Envelope {
 
 /// The body of a message. Requests and replies are separate variants, and no field has two meanings.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
+#[cfg_attr(feature = "serde", derive(Serialize, Deserialize))]
 pub enum Message {
     /// "Would you vote for me?" Sent before a candidate raises its term, so that a server that cannot win does not
     /// disturb a working leader (thesis, section 9.6). The term in question is the envelope's plus one.

@@ -7,6 +7,8 @@ mod ids;
 mod io;
 mod membership;
 mod message;
+#[cfg(feature = "serde")]
+mod serialized;
 mod status;
 mod stored;
 mod voters;

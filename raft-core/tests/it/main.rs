@@ -24,6 +24,7 @@ mod review;
 mod rounds;
 mod rules;
 mod scripts;
+mod serialized;
 mod sharing;
 mod survivors;
 mod swarm;

@@ -225,7 +225,7 @@ fn append_entries(frame: &Bytes, body: &[u8]) -> Result<AppendEntries, FrameErro
         0..SHARES_ITS_BUFFER => Bytes::copy_from_slice(entries),
         size => frame.slice(frame.len() - size..),
     };
-    let entries = Segment::unpack(prev_log.index.next(), packed)?.map(Entries::from).unwrap_or_default();
+    let entries = Entries::unpack(prev_log.index.next(), packed)?;
     Ok(AppendEntries { epoch, seq, prev_log, leader_commit, entries })
 }
 

@@ -262,11 +262,11 @@ pub fn decode_snapshot_header(frame: &[u8]) -> Result<(NodeId, NodeId, SnapshotH
     let (from, to, term, epoch) = (NodeId(number()?), NodeId(number()?), Term(number()?), number()?);
     let (last_term, last_index) = (Term(number()?), LogIndex(number()?));
     let (id, size) = (number()?, number()?);
-    if term > Term::MAX || last_term > term || !(LogIndex(1)..=LogIndex::MAX).contains(&last_index) {
-        return Err(malformed("a term or an index is beyond all belief"));
-    }
     let membership = Membership::decode(body).map_err(|_| malformed("it has no membership"))?;
     let meta = SnapshotMeta { last: LogId::new(last_term, last_index), membership };
+    if !meta.can_be_sent_in(term) {
+        return Err(malformed("a term or an index is beyond all belief"));
+    }
     let group = GroupId(u64::from_le_bytes(*group));
     let (is_growing, size) = (size & GROWING != 0, size & !GROWING);
     Ok((from, to, SnapshotHeader { group, term, epoch, meta, id, size, is_growing }))
