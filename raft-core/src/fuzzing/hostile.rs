@@ -21,7 +21,7 @@ use crate::types::{
     SnapshotMeta, SnapshotReceived, Status, Term, TimeoutNow, VoteReply, VoteRequest, WriteSeq,
 };
 
-const ME: NodeId = NodeId(1);
+pub(super) const ME: NodeId = NodeId(1);
 
 /// Feeds one server with what `data` describes. Returns whether it led at some time, or committed something.
 pub fn hostile(data: &[u8]) -> bool {
@@ -36,7 +36,7 @@ pub fn hostile(data: &[u8]) -> bool {
     good
 }
 
-struct Server {
+pub(super) struct Server {
     raft: Raft,
     disk: Disk,
     /// Checks what the server sends.
@@ -54,7 +54,7 @@ struct Server {
 }
 
 impl Server {
-    fn new(choices: &mut Choices<'_>) -> Self {
+    pub(super) fn new(choices: &mut Choices<'_>) -> Self {
         let members = choices.one_of([5, 1, 2, 3, 4, 10]);
         let mut config = Config {
             pre_vote: choices.flip(),
@@ -94,7 +94,7 @@ impl Server {
         }
     }
 
-    fn act(&mut self, choices: &mut Choices<'_>) {
+    pub(super) fn act(&mut self, choices: &mut Choices<'_>) {
         let now = self.now;
         match choices.between(0, 31) {
             0 => {
@@ -126,11 +126,12 @@ impl Server {
             12..=14 => self.stand_and_win(),
             15..=17 => self.lead_it(choices),
             18 => self.snapshot(choices),
-            _ => {
-                let input = self.message(choices);
-                self.raft.step(now, input);
-            }
+            _ => self.step(Input::Message(self.message(choices))),
         }
+    }
+
+    pub(super) fn step(&mut self, input: Input) {
+        self.raft.step(self.now, input);
     }
 
     /// Compacts the log; or lets a snapshot with made-up metadata arrive, or a report about a snapshot that was never
@@ -248,7 +249,7 @@ impl Server {
     }
 
     /// An entry of the log, or something near it.
-    fn log_id(&self, choices: &mut Choices<'_>) -> LogId {
+    pub(super) fn log_id(&self, choices: &mut Choices<'_>) -> LogId {
         let index = LogIndex(choices.number(self.before.last_log.index.0));
         match self.raft.term_at(index) {
             Some(term) if choices.chance(3, 4) => LogId::new(term, index),
@@ -256,14 +257,14 @@ impl Server {
         }
     }
 
-    fn message(&self, choices: &mut Choices<'_>) -> Input {
+    pub(super) fn message(&self, choices: &mut Choices<'_>) -> Envelope {
         let from = if choices.chance(1, 32) { choices.number(3) } else { choices.between(2, self.members.max(2)) };
         let to = if choices.chance(1, 64) { NodeId(choices.number(1)) } else { ME };
         let current = self.before.current_term.0;
         // Terms creep upwards, so that there is time for things to happen within one.
         let term = Term(if choices.chance(1, 8) { choices.number(current) } else { current });
         let body = self.body(choices);
-        Input::Message(Envelope { to, ..envelope(from, term, body) })
+        Envelope { to, ..envelope(from, term, body) }
     }
 
     fn body(&self, choices: &mut Choices<'_>) -> Message {
@@ -325,7 +326,7 @@ impl Server {
 
     /// The driver's loop, with checks of everything that comes out. The number of turns is limited, because at the end
     /// of time the next heartbeat is always due.
-    fn settle(&mut self) -> Status {
+    pub(super) fn settle(&mut self) -> Status {
         for _ in 0..8 {
             let output = self.raft.take_output();
             let idle = output.is_empty();
@@ -447,7 +448,7 @@ fn envelope(from: u64, term: Term, body: Message) -> Envelope {
 }
 
 /// Some entries after `after`, or nearly.
-fn entries(choices: &mut Choices<'_>, after: LogId) -> Entries {
+pub(super) fn entries(choices: &mut Choices<'_>, after: LogId) -> Entries {
     let mut entries = Entries::new();
     let (mut index, mut term) = (after.index.next(), after.term);
     if choices.chance(1, 16) {
@@ -471,7 +472,7 @@ fn entries(choices: &mut Choices<'_>, after: LogId) -> Entries {
     entries
 }
 
-fn membership(choices: &mut Choices<'_>) -> Membership {
+pub(super) fn membership(choices: &mut Choices<'_>) -> Membership {
     let mut change = MembershipChange::new();
     for id in 1..=choices.between(0, 5) {
         match choices.between(0, 3) {

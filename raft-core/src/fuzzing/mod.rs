@@ -7,11 +7,13 @@ mod choices;
 mod cluster;
 mod hostile;
 mod packed;
+mod serialized;
 
 pub use choices::Choices;
 pub use cluster::{Reached, cluster};
 pub use hostile::hostile;
 pub use packed::{packed, with_checksums};
+pub use serialized::serialized;
 
 /// A function of bytes that panics when something is wrong. It returns whether the bytes got past the first checks, so
 /// that a test can tell whether its inputs are any good.
@@ -28,4 +30,5 @@ pub const TARGETS: &[Target] = &[
     Target { name: "cluster", run: |data| cluster(data).committed > 0 },
     Target { name: "hostile", run: hostile },
     Target { name: "packed", run: packed },
+    Target { name: "serialized", run: serialized },
 ];
