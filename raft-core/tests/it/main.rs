@@ -18,6 +18,7 @@ mod lasting;
 mod lost_entries;
 mod members;
 mod news;
+mod processes;
 mod quick_start;
 mod quiescence;
 mod review;
