@@ -1,0 +1,148 @@
+use raft_node_replica::App;
+
+use super::*;
+
+pub(crate) const SHARD: ShardId = ShardId(7);
+
+pub(crate) fn ids<T: FromIterator<NodeId>>(ids: &[u64]) -> T {
+    ids.iter().copied().map(NodeId).collect()
+}
+
+/// Node N has the disk 100 + N.
+pub(crate) fn register(node: u64, zone: Option<&str>) -> Command {
+    Command::Register { node: NodeId(node), disk: 100 + node, zone: zone.map(Into::into), unlisted: BTreeSet::new() }
+}
+
+pub(crate) fn with_nodes(count: u64) -> Map {
+    let mut map = Map::default();
+    (1..=count).for_each(|node| map.apply(register(node, None)).unwrap());
+    map
+}
+
+pub(crate) fn create(nodes: &[u64]) -> Command {
+    Command::Create { shard: SHARD, nodes: ids(nodes) }
+}
+
+pub(crate) fn move_copy(from: u64, to: u64) -> Command {
+    Command::Move { shard: SHARD, from: NodeId(from), to: NodeId(to) }
+}
+
+pub(crate) fn report(index: u64, voters: &[u64]) -> Command {
+    let members = Reported { index: LogIndex(index), voters: ids(voters), learners: BTreeSet::new() };
+    Command::Report { shard: SHARD, generation: 1, members }
+}
+
+pub(crate) fn drain(node: u64) -> Command {
+    Command::Drain { node: NodeId(node), is_draining: true }
+}
+
+pub(crate) fn lose(node: u64) -> Command {
+    Command::Lose { node: NodeId(node), disk: 100 + node }
+}
+
+pub(crate) fn renew(generation: u32, founder: u64, wanted: &[u64]) -> Command {
+    Command::Renew { shard: SHARD, generation, founder: NodeId(founder), disk: 100 + founder, wanted: ids(wanted) }
+}
+
+pub(crate) fn after(mut map: Map, commands: impl IntoIterator<Item = Command>) -> Map {
+    commands.into_iter().for_each(|command| map.apply(command).unwrap());
+    map
+}
+
+fn unlisted(node: u64, shard: ShardId) -> Command {
+    Command::Register {
+        node: NodeId(node),
+        disk: 100 + node,
+        zone: Some("a".into()),
+        unlisted: [shard.group(1)].into(),
+    }
+}
+
+/// One command of each kind, for a map with four nodes.
+fn history() -> Vec<Command> {
+    vec![
+        unlisted(1, ShardId(8)),
+        create(&[1, 2, 3]),
+        move_copy(3, 4),
+        report(9, &[1, 2, 4]),
+        Command::Prefer { shard: SHARD, node: NodeId(2) },
+        drain(3),
+        lose(3),
+        Command::Forget { node: NodeId(3) },
+        Command::Balance,
+        Command::Balanced { asked: 1 },
+        Command::Delete { shard: ShardId(8) },
+        Command::Renew { shard: ShardId(9), generation: 2, founder: NodeId(1), disk: 101, wanted: ids(&[1, 2]) },
+    ]
+}
+
+#[test]
+fn a_command_that_is_repeated_changes_nothing() {
+    let mut map = with_nodes(4);
+    for command in history().into_iter().filter(|command| *command != Command::Balance) {
+        map.apply(command.clone()).unwrap();
+        assert_eq!(after(map.clone(), [command]), map);
+    }
+}
+
+/// The files have what version 0.4.0 writes. A later version adds files, and keeps these.
+#[test]
+fn the_map_and_its_commands_keep_their_bytes() {
+    let map = after(with_nodes(4), history());
+    let mut snapshot = Vec::new();
+    map.snapshot().write_to(&mut snapshot).unwrap();
+    assert_eq!(snapshot, include_bytes!("stored/map.bin"));
+    assert_eq!(Map::restore(&mut &snapshot[..]).unwrap(), map);
+    assert_eq!(rmp_serde::to_vec_named(&history()).unwrap(), include_bytes!("stored/commands.bin"));
+}
+
+#[test]
+fn a_refused_command_names_its_cause_and_changes_nothing() {
+    use MapError::{
+        Copies, Deleted, Exists, HasCopy, NoCopy, NoNode, NoShard, NoTarget, NotLost, TooFewNodes, Unlisted,
+    };
+    let (shard, other, node) = (SHARD, ShardId(8), NodeId);
+    let create_other = |nodes: &[u64]| Command::Create { shard: other, nodes: ids(nodes) };
+    for (before, command, error) in [
+        (vec![], create(&[1, 2]), Exists { shard, copies: 3 }),
+        (vec![], create_other(&[]), Copies),
+        (vec![], create_other(&[1, 1]), Copies),
+        (vec![], create_other(&[1, 9]), NoNode(node(9))),
+        (vec![lose(4)], create_other(&[4]), NoTarget(node(4))),
+        (vec![unlisted(2, other)], create_other(&[1]), Unlisted { shard: other, node: node(2) }),
+        (vec![Command::Delete { shard }], create(&[1, 2, 3]), Deleted(shard)),
+        (vec![Command::Delete { shard }], renew(2, 1, &[1]), Deleted(shard)),
+        (vec![], Command::Delete { shard: other }, NoShard(other)),
+        (vec![], move_copy(4, 9), NoCopy { shard, node: node(4) }),
+        (vec![], move_copy(1, 2), HasCopy { shard, node: node(2) }),
+        (vec![drain(4)], move_copy(1, 4), NoTarget(node(4))),
+        (vec![drain(1)], drain(4), TooFewNodes { shard, copies: 3, nodes: 2 }),
+        (vec![], Command::Forget { node: node(4) }, NotLost(node(4))),
+        (vec![lose(1)], Command::Forget { node: node(1) }, HasCopy { shard, node: node(1) }),
+        (vec![renew(2, 1, &[1])], renew(2, 2, &[2]), MapError::Superseded { shard, generation: 2 }),
+        (vec![lose(1)], renew(2, 1, &[1]), NoTarget(node(1))),
+    ] {
+        let before = after(after(with_nodes(4), [create(&[1, 2, 3])]), before);
+        let mut map = before.clone();
+        assert_eq!(map.apply(command), Err(error));
+        assert_eq!(map, before);
+    }
+}
+
+#[test]
+fn late_news_is_passed_over() {
+    let new_disk = Command::Register { node: NodeId(4), disk: 5, zone: None, unlisted: BTreeSet::new() };
+    let map = after(with_nodes(4), [create(&[1, 2, 3]), report(9, &[1, 2, 3]), new_disk]);
+    assert_eq!(after(map.clone(), [report(8, &[1]), lose(4)]), map);
+    let map = after(map, [renew(2, 1, &[1, 2])]);
+    assert_eq!(after(map.clone(), [report(10, &[1, 2])]), map);
+}
+
+#[test]
+fn the_map_has_limits() {
+    let mut map = with_nodes(MAX_NODES as u64);
+    assert_eq!(map.apply(register(5000, None)), Err(MapError::Full));
+    let mut create = |shard| map.apply(Command::Create { shard: ShardId(shard), nodes: ids(&[1]) });
+    (0..MAX_SHARDS as u32).for_each(|shard| create(shard).unwrap());
+    assert_eq!(create(u32::MAX), Err(MapError::Full));
+}
