@@ -254,7 +254,22 @@ impl CertificateAuthority {
 /// # Errors
 /// The folder or the authority in it cannot be used, or `cluster` is no valid name.
 pub fn local(dir: impl AsRef<Path>, cluster: &str, id: NodeId) -> Result<TlsIdentity, PkiError> {
-    let dir = dir.as_ref();
+    let authority = local_authority(dir.as_ref())?;
+    let own = authority.issue_node(cluster, id, DEFAULT_VALIDITY)?;
+    Ok(TlsIdentity::from_pem(&authority.credentials().cert_pem, &own.cert_pem, &own.key_pem)?)
+}
+
+/// Like [`local`], for the client with this `name`.
+///
+/// # Errors
+/// As for `local`, or `name` is no valid name.
+pub fn local_client(dir: impl AsRef<Path>, cluster: &str, name: &str) -> Result<TlsIdentity, PkiError> {
+    let authority = local_authority(dir.as_ref())?;
+    let own = authority.issue_client(cluster, name, DEFAULT_VALIDITY)?;
+    Ok(TlsIdentity::from_pem(&authority.credentials().cert_pem, &own.cert_pem, &own.key_pem)?)
+}
+
+fn local_authority(dir: &Path) -> Result<CertificateAuthority, PkiError> {
     let (cert, key) = (dir.join("ca.pem"), dir.join("ca.key"));
     // Nodes that start together must not make an authority each.
     let opened = durable::create_dir_all(dir, 0o777).and_then(|()| fs::File::open(dir));
@@ -264,9 +279,14 @@ pub fn local(dir: impl AsRef<Path>, cluster: &str, id: NodeId) -> Result<TlsIden
     if !cert.exists() {
         CertificateAuthority::generate(DEFAULT_VALIDITY)?.credentials().write(&cert, &key)?;
     }
-    let authority = CertificateAuthority::load(&cert, &key)?;
-    let own = authority.issue_node(cluster, id, DEFAULT_VALIDITY)?;
-    Ok(TlsIdentity::from_pem(&authority.credentials().cert_pem, &own.cert_pem, &own.key_pem)?)
+    CertificateAuthority::load(&cert, &key)
+}
+
+/// A number that stands for a certificate's `name`: the first eight bytes of its SHA-256, read as little-endian.
+#[doc(hidden)]
+pub fn number_of(name: &str) -> u64 {
+    let hash = ring::digest::digest(&ring::digest::SHA256, name.as_bytes());
+    u64::from_le_bytes(*hash.as_ref().first_chunk().expect("SHA-256 has 32 bytes"))
 }
 
 /// The certificates of the authorities whose Ed25519 keys have these `seeds` of 32 bytes, and new credentials for `name`,
