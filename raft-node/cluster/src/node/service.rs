@@ -8,7 +8,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use raft_node_api::protocol::{Request, Response};
 use raft_node_runtime::request_log::Summary;
-use raft_node_runtime::server::{Checker, Service};
+use raft_node_runtime::server::{Checker, Service, Taker};
 
 /// The response to a request that a [`GroupService`] carries out by itself.
 pub type FutureResponse = Pin<Box<dyn Future<Output = Response> + Send>>;
@@ -20,6 +20,11 @@ pub type FutureResponse = Pin<Box<dyn Future<Output = Response> + Send>>;
 pub trait GroupService: Send + Sync + 'static {
     /// Decides whether the caller may make such a request. A node that calls has been found to be a member.
     fn admit(&self, caller: &str, request: &Request) -> Result<(), Response>;
+
+    /// What takes over requests a batch at a time, if anything does. Those requests skip the methods below.
+    fn taker(&self) -> Option<Arc<dyn Taker>> {
+        None
+    }
 
     /// May carry out a request in the node's place. `None` leaves the request to the node.
     fn handle(self: &Arc<Self>, _caller: &str, _request: &Request) -> Result<Option<FutureResponse>, Response> {
@@ -54,6 +59,7 @@ pub trait GroupService: Send + Sync + 'static {
 pub(super) fn attach<S: GroupService>(port: Service, group: &Arc<S>, checker: Option<Checker>) -> Service {
     let [handling, rewriting, counting] = std::array::from_fn(|_| group.clone());
     let port = port
+        .taker(group.taker())
         .handler(move |caller, request| handling.handle(caller, request))
         .summarize(S::summarize)
         .rewrite(move |command| rewriting.rewrite(command))

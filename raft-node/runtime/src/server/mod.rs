@@ -12,3 +12,5 @@ pub(crate) mod status_only;
 #[doc(hidden)]
 pub use checker::Checker;
 pub use service::{Admission, Metrics, Service, ServiceLimits};
+#[doc(hidden)]
+pub use service::{Taker, Ticket};

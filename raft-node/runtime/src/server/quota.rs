@@ -12,6 +12,11 @@ use tokio::sync::Semaphore;
 
 use super::sink::CONNECTIONS;
 
+/// Most bytes of one client's requests that a program has [taken](super::Taker). A larger batch is taken when it is alone.
+pub(super) const TAKEN_BYTES: usize = 64 << 20;
+/// Most taken requests of one client that are at long work at a time.
+const TURNS: usize = 4;
+
 /// The clients that are connected.
 #[derive(Default)]
 pub(super) struct Clients {
@@ -42,13 +47,18 @@ pub(super) struct Allowance {
     untaken: AtomicUsize,
     /// Permits to send a large request: see [`CONNECTIONS`].
     pub(super) large_requests: Arc<Semaphore>,
+    /// A permit for each of [`TAKEN_BYTES`].
+    pub(super) taken_bytes: Arc<Semaphore>,
+    /// A permit for each of [`TURNS`].
+    pub(super) turns: Semaphore,
 }
 
 impl Allowance {
     fn new(limit: usize) -> Self {
         let [in_flight, untaken] = [const { AtomicUsize::new(0) }; 2];
         let large_requests = Arc::new(Semaphore::new(CONNECTIONS));
-        Allowance { limit, in_flight, untaken, large_requests }
+        let taken_bytes = Arc::new(Semaphore::new(TAKEN_BYTES));
+        Allowance { limit, in_flight, untaken, large_requests, taken_bytes, turns: Semaphore::new(TURNS) }
     }
 
     /// Admits up to `wanted` more requests; returns how many. For each of these, [`end`](Self::end) follows.

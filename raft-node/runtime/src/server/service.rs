@@ -1,7 +1,9 @@
 //! The node's side of the client protocol: reads requests, hands them to the raft handle in batches, writes the
 //! replies that come back.
 
+mod administer;
 mod audited;
+mod taken;
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
@@ -12,7 +14,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use quinn::{Connection, RecvStream, SendStream, VarInt};
-use raft_core::{GroupId, NodeId, Status, TransferError};
+use raft_core::{GroupId, Status};
 use raft_net::ClientConnection;
 use raft_node_api::protocol::{
     CLOSE_TOO_MANY, FOUNDING_ID, FRAME_HEADER, Frame, FrameError, FrameReader, LAST_TERM, Member, NodeStatus, Request,
@@ -20,14 +22,15 @@ use raft_node_api::protocol::{
 };
 use tokio::sync::{Semaphore, mpsc};
 
-use self::audited::AuditedChange;
+use self::administer::administer;
+use self::taken::{Origin, hand_over};
+pub use self::taken::{Taker, Ticket};
 use super::checker::{Checker, Unchecked};
 use super::quota::Clients;
 use super::readiness;
 use super::served::Served;
 use super::sink::{Addresses, Closing, ConnectionSink, SHARE, Summarize, Tracker};
-use crate::base::error::{SnapshotError, TransferFailure};
-use crate::base::reply::{ReplySink as _, RequestError, Responder};
+use crate::base::reply::{ReplySink as _, Responder};
 use crate::base::request::{Proposal, ReadRequest};
 use crate::base::request_log::{Requester, Summary};
 use crate::handle::Raft;
@@ -83,7 +86,7 @@ pub type Metrics = Arc<dyn Fn() -> BTreeMap<String, u64> + Send + Sync>;
 /// The response to a request that a program carries out by itself.
 type Handled = Pin<Box<dyn Future<Output = Response> + Send>>;
 type Rewrite = Box<dyn Fn(&mut Bytes) -> Result<(), Response> + Send + Sync>;
-type Handler = Box<dyn Fn(&str, &Request) -> Result<Option<Handled>, Response> + Send + Sync>;
+type Handler = Arc<dyn Fn(&str, &Request) -> Result<Option<Handled>, Response> + Send + Sync>;
 type OtherGroups = Box<dyn Fn(&str, &Request) -> Result<(GroupId, Arc<Service>), Response> + Send + Sync>;
 
 /// Serves clients; see [`run`](Self::run).
@@ -94,6 +97,7 @@ pub struct Service {
     admission: Admission,
     rewrite: Rewrite,
     handler: Handler,
+    taker: Option<Arc<dyn Taker>>,
     summarize: Summarize,
     checker: Option<Checker>,
     metrics: Metrics,
@@ -122,7 +126,8 @@ impl Service {
             limits,
             admission: Arc::new(|_, _| Ok(())),
             rewrite: Box::new(|_| Ok(())),
-            handler: Box::new(|_, _| Ok(None)),
+            handler: Arc::new(|_, _| Ok(None)),
+            taker: None,
             summarize: |_| None,
             checker: None,
             metrics: Arc::new(BTreeMap::new),
@@ -156,7 +161,15 @@ impl Service {
         mut self,
         handler: impl Fn(&str, &Request) -> Result<Option<Handled>, Response> + Send + Sync + 'static,
     ) -> Self {
-        self.handler = Box::new(handler);
+        self.handler = Arc::new(handler);
+        self
+    }
+
+    /// Sets what may take over requests that were admitted, a batch at a time. These are neither rewritten nor checked.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn taker(mut self, taker: Option<Arc<dyn Taker>>) -> Self {
+        self.taker = taker;
         self
     }
 
@@ -344,7 +357,13 @@ impl Service {
             room -= 1;
             let other = self.other_service(client, &mut request);
             let service = other.as_ref().ok().and_then(Option::as_deref).unwrap_or(self);
-            match other.as_ref().map_err(Response::clone).and_then(|_| service.take(client, &mut request)) {
+            let is_taken = service.taker.as_ref().is_some_and(|taker| taker.takes(client, &request));
+            let handled = match &other {
+                Err(response) => Err(response.clone()),
+                Ok(_) if is_taken => service.admit(client, &request).map(|()| None),
+                Ok(_) => service.handle(client, &mut request),
+            };
+            match handled {
                 Ok(None) => {}
                 Ok(Some(response)) => {
                     tokio::spawn(respond_later(response, id, sink.clone()));
@@ -361,7 +380,7 @@ impl Service {
             let orders = match orders.entry(request.group()) {
                 Entry::Occupied(known) => known.into_mut(),
                 Entry::Vacant(new) => match service.served.find(request.group()).await {
-                    Some(raft) => new.insert(Orders::to(raft, service.checker.clone())),
+                    Some(raft) => new.insert(Orders::to(raft, service)),
                     None => {
                         sink.respond(id, &Response::NoGroup);
                         answered = true;
@@ -370,6 +389,7 @@ impl Service {
                 },
             };
             match request {
+                request if is_taken => orders.taken.push((id, request)),
                 Request::Write { command, .. } if orders.checker.is_some() => orders.unchecked.push((id, command)),
                 Request::Write { command, .. } => {
                     orders.proposals.reserve(likely);
@@ -379,24 +399,13 @@ impl Service {
                     orders.reads.reserve(likely);
                     orders.reads.push(ReadRequest { query, consistency, responder: Responder::new(sink.clone(), id) });
                 }
-                Request::Member { change, .. } => {
+                request => {
                     let requester = Requester { user: Some(client), address: Some(address) };
-                    let audited = AuditedChange::new(requester, &change, sink.clone());
-                    orders.raft.change_membership_with((*change).into(), Responder::new(audited, id));
-                }
-                // These were taken out above, and are answered below.
-                Request::Status { .. } => {}
-                Request::Transfer { to, .. } => transfer(orders.raft.clone(), to, id, sink.clone()),
-                Request::Snapshot { .. } => snapshot(orders.raft.clone(), id, sink.clone()),
-                // The admission of a program's own service may let clients read only a part of the state.
-                Request::Backup { .. } => {
-                    let why = "this node sends no backups: its own program makes them, as with `Replica::back_up`";
-                    sink.respond(id, &Response::BadRequest(why.to_owned()));
-                    answered = true;
+                    administer(&orders.raft, request, requester, id, sink);
                 }
             }
         }
-        orders.into_values().for_each(|orders| orders.give(sink));
+        orders.into_values().for_each(|orders| orders.give(client, address, sink));
         if !refused.is_empty() {
             sink.refuse(&refused);
             answered = true;
@@ -435,7 +444,7 @@ impl Service {
     }
 
     /// Passes a request through the admission, the rewriting and the handler. `None` leaves it to the node.
-    fn take(&self, client: &str, request: &mut Request) -> Result<Option<Handled>, Response> {
+    fn handle(&self, client: &str, request: &mut Request) -> Result<Option<Handled>, Response> {
         self.admit(client, request)?;
         if let Request::Write { command, .. } = request {
             (self.rewrite)(command)?;
@@ -535,14 +544,32 @@ struct Orders {
     /// Commands for the checker, each with the id of its request.
     unchecked: Vec<(u64, Bytes)>,
     reads: Vec<ReadRequest>,
+    taker: Option<Arc<dyn Taker>>,
+    handler: Handler,
+    /// Requests for the taker, each with its id.
+    taken: Vec<(u64, Request)>,
 }
 
 impl Orders {
-    fn to(raft: Arc<Raft>, checker: Option<Checker>) -> Self {
-        Orders { raft, checker, proposals: Vec::new(), unchecked: Vec::new(), reads: Vec::new() }
+    fn to(raft: Arc<Raft>, service: &Service) -> Self {
+        Orders {
+            raft,
+            checker: service.checker.clone(),
+            proposals: Vec::new(),
+            unchecked: Vec::new(),
+            reads: Vec::new(),
+            taker: service.taker.clone(),
+            handler: service.handler.clone(),
+            taken: Vec::new(),
+        }
     }
 
-    fn give(self, sink: &Arc<ConnectionSink>) {
+    fn give(self, client: &str, address: SocketAddr, sink: &Arc<ConnectionSink>) {
+        if let Some(taker) = self.taker.filter(|_| !self.taken.is_empty()) {
+            let raft = self.raft.clone();
+            let origin = Origin { caller: client.to_owned(), address, raft, sink: sink.clone(), handler: self.handler };
+            hand_over(taker, origin, self.taken);
+        }
         if !self.proposals.is_empty() {
             self.raft.propose_batch(self.proposals);
         }
@@ -558,40 +585,6 @@ impl Orders {
 async fn respond_later(response: Handled, id: u64, sink: Arc<ConnectionSink>) {
     sink.respond(id, &response.await);
     sink.flush();
-}
-
-/// Transfers leadership, in a task of its own: it takes as long as an election, and other requests go on meanwhile.
-fn transfer(raft: Arc<Raft>, to: Option<NodeId>, id: u64, sink: Arc<ConnectionSink>) {
-    tokio::spawn(async move {
-        let response = match raft.transfer_leadership(to).await {
-            // If the named node leads already, an earlier copy of this request may have done that, and its answer was
-            // lost.
-            Ok(leader) | Err(TransferFailure::Refused(TransferError::Leads { to: leader })) => {
-                Response::Done(leader.0.to_le_bytes().to_vec().into())
-            }
-            Err(TransferFailure::ShuttingDown) => Response::ShuttingDown,
-            Err(TransferFailure::Refused(TransferError::NotLeader { hint })) => {
-                let address = |id| raft.addresses().borrow().get(&id).cloned();
-                Response::from_error(&RequestError::NotLeader { hint }, address)
-            }
-            Err(why) => Response::BadRequest(why.to_string()),
-        };
-        sink.respond(id, &response);
-        sink.flush();
-    });
-}
-
-/// Makes a snapshot, in a task of its own: all of the state is written, and other requests go on meanwhile.
-fn snapshot(raft: Arc<Raft>, id: u64, sink: Arc<ConnectionSink>) {
-    tokio::spawn(async move {
-        let response = match raft.snapshot().await {
-            Ok(last) => Response::Done(last.0.to_le_bytes().to_vec().into()),
-            Err(SnapshotError::ShuttingDown) => Response::ShuttingDown,
-            Err(why) => Response::BadRequest(why.to_string()),
-        };
-        sink.respond(id, &response);
-        sink.flush();
-    });
 }
 
 /// Why reading from a client ended before the client wanted it to.

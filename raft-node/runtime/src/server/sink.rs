@@ -107,6 +107,10 @@ impl ConnectionSink {
         self
     }
 
+    pub(super) fn allowance(&self) -> &Allowance {
+        &self.allowance
+    }
+
     pub(super) fn activity(&self) -> &Arc<Activity> {
         &self.activity
     }
