@@ -34,5 +34,5 @@ mod remote;
 
 pub use error::ReplicaError;
 pub use raft_core::LogIndex;
-pub use raft_net::TlsIdentity;
+pub use raft_net::{TlsIdentity, pki};
 pub use remote::{Remote, RemoteOptions};

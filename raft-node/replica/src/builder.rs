@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use raft_core::{Config, NodeId};
+use raft_core::{Config, GroupId, NodeId};
 use raft_net::{CongestionControl, Limits, PeerIdentity, TlsIdentity};
 use raft_node_cluster::node::{ClusterNode, Repairs, Settings};
 use raft_node_cluster::repair::{Cause, Repair};
@@ -27,6 +27,7 @@ use super::marker::Marker;
 use super::observer::Observer;
 use super::opener::{Opener, blocking};
 use super::replicated::{Replicated, State};
+use super::rights::{Call, Queries, Rights};
 use super::settings::ReplicaSettings;
 use super::shared::Shared;
 use super::{backup, members, route};
@@ -193,6 +194,38 @@ impl<A: Replicated> ReplicaBuilder<A> {
         ReplicaBuilder { metrics: Some(address), ..self }
     }
 
+    /// Serves [`Remote`](crate::Remote)s, which are clients that are no members. By default none is served.
+    ///
+    /// `allows` decides each [`Call`] by the name in the client's certificate. That includes administration: without this
+    /// setting, every client's certificate may change the members. Every client can ask for the node's status. Give all
+    /// nodes the same rules, since a client chooses its node.
+    ///
+    /// The closure and the [`Queries`] run on the Tokio runtime that starts the node, and must be short. A command is
+    /// decided again each time that it is sent. After a panic the call is refused, and the node goes on.
+    pub fn serve_clients(
+        self,
+        allows: impl Fn(&str, Call<'_, A::Command, <A::State as Queries>::Query>) -> bool + Send + Sync + 'static,
+    ) -> Self
+    where
+        A::State: Queries,
+    {
+        self.serve_clients_of_groups(move |name, _, call| allows(name, call))
+    }
+
+    /// Like [`serve_clients`](Self::serve_clients), and the closure is told the group. The home group of a node with many
+    /// groups asks it about administrative calls.
+    #[doc(hidden)]
+    pub fn serve_clients_of_groups(
+        mut self,
+        allows: impl Fn(&str, GroupId, Call<'_, A::Command, <A::State as Queries>::Query>) -> bool + Send + Sync + 'static,
+    ) -> Self
+    where
+        A::State: Queries,
+    {
+        self.settings.rights = Rights::new(allows);
+        self
+    }
+
     /// See [`Builder::tune`].
     pub fn tune(self, tune: impl FnOnce(&mut Config) + Send + 'static) -> Self {
         ReplicaBuilder { node: self.node.tune(tune), ..self }
@@ -307,7 +340,7 @@ impl<A: Replicated> ReplicaBuilder<A> {
         let (mut builder, marker) = blocking(|| self.into_node()).await?;
         let config = builder.config()?;
         let builder = builder.listen(listen).advice(&ForReplica);
-        let service = host.start(builder, |router| settings.service(router, shared.clone())).await?;
+        let service = host.start(builder, |router| settings.service(router, shared.clone(), state.clone())).await?;
         // Only now is the directory known to be this node's.
         marker.raise(0);
         let node = Node { metrics_address, ..Node::new(service.router.clone(), shared, host, dir, config) };

@@ -4,11 +4,12 @@ use std::collections::BTreeMap;
 
 use raft_core::{EntryKind, LogId, LogIndex, Membership, Segment, SnapshotMeta, Term};
 use raft_node_api::{Replies, StateMachine};
+use raft_node_remote::wire::{self, Submission};
 use serde::{Deserialize, Serialize};
 
 use super::app::App;
 use super::machine::Machine;
-use super::{admission, format, records};
+use super::{admission, clients, format, records};
 
 /// An application with many kinds of types.
 #[derive(Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -60,7 +61,25 @@ fn cut(machine: &mut Machine<Notes>) -> Vec<u8> {
     bytes
 }
 
-/// The bytes are taken as a snapshot, as records, as a reply and as a command. A refused snapshot must change nothing, a command that a
+/// Takes the bytes as a client's write and as its query. A command that the leader would take from a client must be one that
+/// every node decodes. Returns whether they are either.
+fn from_client(data: &[u8]) -> bool {
+    let submission = Submission::decode(data);
+    if let Some(submission) = submission {
+        assert_eq!(submission.encode(), data);
+    }
+    let normalised = clients::normalise::<Notes>(submission.map_or(data, |submission| submission.command));
+    match &normalised {
+        Ok((command, bytes)) => {
+            assert_eq!(admission::check::<Notes>(bytes), Ok(()));
+            assert_eq!(format::decode(format::COMMAND, &bytes[..]).as_ref(), Ok(command));
+        }
+        Err(why) => assert!(!why.to_string().contains(char::is_control), "not safe to print: {why:?}"),
+    }
+    normalised.is_ok() || wire::decode_untrusted::<Note>(wire::QUERY, data).is_ok()
+}
+
+/// The bytes are taken as a client's call, as a snapshot, as records, as a reply and as a command. A refused snapshot must change nothing, a command that a
 /// leader would admit must not stop the node, and every state must come back from its own snapshot.
 pub fn typed(data: &[u8]) -> bool {
     let mut node = machine();
@@ -90,5 +109,5 @@ pub fn typed(data: &[u8]) -> bool {
         assert_eq!(cut(&mut other), snapshot);
     }
     let is_record = records::load(vec![(0, data.to_vec()), (1, data.to_vec())]).is_ok();
-    is_snapshot || is_record || reply.is_ok() || command.is_ok()
+    from_client(data) || is_snapshot || is_record || reply.is_ok() || command.is_ok()
 }

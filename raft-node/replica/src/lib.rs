@@ -19,6 +19,7 @@ mod clock;
 mod events;
 mod feed;
 mod long_work;
+mod owners;
 mod records;
 mod route;
 
@@ -34,15 +35,19 @@ mod machine;
 mod members;
 #[cfg(feature = "monitoring")]
 mod observer;
+mod rights;
 mod sessions;
 mod survey;
 
-mod admission;
 mod backup;
 mod opener;
 mod timekeeper;
 mod verify;
 mod versions;
+
+mod clients;
+
+mod admission;
 
 mod handle;
 mod service;
@@ -77,6 +82,8 @@ pub use handle::checksum_request;
 pub use leadership::Leadership;
 pub use raft_core::{LogIndex, NodeId, Role};
 pub use raft_net::{CongestionControl, TlsIdentity, pki};
+pub use raft_node_remote::{Remote, RemoteOptions};
 pub use replicated::Replicated;
+pub use rights::{Admin, Call, Queries};
 pub use verify::VerifyError;
 pub use view::View;

@@ -21,7 +21,7 @@ use super::marker::Marker;
 use super::records::{self, Keys, Progress, Unusable};
 use super::replicated::{Application, State};
 use super::shared::Shared;
-use super::stamp;
+use super::{owners, stamp};
 
 pub(crate) struct Machine<A> {
     state: State<A>,
@@ -286,7 +286,7 @@ fn carry_out<A: Application>(
             Ok(value.map(|value| value.to_le_bytes().to_vec()).unwrap_or_default())
         }
         Entry::Tick => advance_time(app, index, progress.time).map(|()| Vec::new()),
-        // They were proposed through the `Raft` handle. No version of the program takes them for a command.
+        // The claim of a session, or bytes from the `Raft` handle. No version of the program takes them for a command.
         Entry::Other => Ok(b"ignored: this is no command of a `Replica`".to_vec()),
     }
 }
@@ -314,13 +314,15 @@ impl<A: Application> StateMachine for Machine<A> {
         Ok(())
     }
 
-    /// A query only waits for its turn. The reader then looks at the state itself.
-    fn query(&mut self, _: &[u8], _: &mut BytesMut) -> Result<(), Failure> {
+    /// An empty query only waits for its turn, and the reader then looks at the state itself. The only other query asks for
+    /// the owner of a session.
+    fn query(&mut self, query: &[u8], answer: &mut BytesMut) -> Result<(), Failure> {
+        owners::answer(&self.sessions, query, answer);
         Ok(())
     }
 
-    fn query_promptly(&mut self, _: &[u8], _: &mut BytesMut) -> Result<bool, Failure> {
-        Ok(true)
+    fn query_promptly(&mut self, query: &[u8], answer: &mut BytesMut) -> Result<bool, Failure> {
+        self.query(query, answer).map(|()| true)
     }
 
     fn durable(&mut self) -> Option<LogIndex> {

@@ -2,15 +2,15 @@
 
 use std::collections::BTreeMap;
 use std::io;
-use std::marker::PhantomData;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use raft_node_api::protocol::{Request, Response};
 use raft_node_cluster::node::GroupService;
 use raft_node_cluster::route::Router;
-use raft_node_runtime::server::Checker;
+use raft_node_runtime::server::{Checker, Taker};
 
+use super::clients::Clients;
 use super::replicated::Application;
 use super::shared::Shared;
 use super::{admission, timekeeper, verify};
@@ -18,18 +18,22 @@ use super::{admission, timekeeper, verify};
 pub(super) struct ReplicaService<A> {
     pub(super) router: Arc<Router>,
     shared: Arc<Shared>,
-    application: PhantomData<fn() -> A>,
+    clients: Arc<Clients<A>>,
 }
 
 impl<A> ReplicaService<A> {
-    pub(super) fn new(router: Arc<Router>, shared: Arc<Shared>) -> Arc<Self> {
-        Arc::new(ReplicaService { router, shared, application: PhantomData })
+    pub(super) fn new(router: Arc<Router>, shared: Arc<Shared>, clients: Arc<Clients<A>>) -> Arc<Self> {
+        Arc::new(ReplicaService { router, shared, clients })
     }
 }
 
 impl<A: Application> GroupService for ReplicaService<A> {
     fn admit(&self, caller: &str, request: &Request) -> Result<(), Response> {
         admission::admit(caller, request)
+    }
+
+    fn taker(&self) -> Option<Arc<dyn Taker>> {
+        Some(self.clients.clone())
     }
 
     fn rewrite(&self, command: &mut Bytes) -> Result<(), Response> {

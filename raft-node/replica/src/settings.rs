@@ -1,12 +1,14 @@
 //! The settings of a replica that do not concern its node. On a node with many groups, all replicas have the same.
 
-use std::marker::PhantomData;
 use std::sync::Arc;
 use std::time::Duration;
 
 use raft_node_cluster::route::Router;
 use raft_node_runtime::SnapshotPolicy;
 
+use super::clients::Clients;
+use super::replicated::{Application, State};
+use super::rights::Rights;
 use super::service::ReplicaService;
 use super::shared::Shared;
 
@@ -16,27 +18,30 @@ const TIMEOUT: Duration = Duration::from_secs(30);
 pub(super) struct ReplicaSettings<A> {
     pub(super) timeout: Duration,
     pub(super) snapshots: SnapshotPolicy,
-    application: PhantomData<fn() -> A>,
+    pub(super) rights: Rights<A>,
 }
 
 impl<A> ReplicaSettings<A> {
     pub(super) fn new() -> Self {
-        ReplicaSettings { timeout: TIMEOUT, snapshots: SnapshotPolicy::default(), application: PhantomData }
+        ReplicaSettings { timeout: TIMEOUT, snapshots: SnapshotPolicy::default(), rights: Rights::default() }
     }
 
     /// The settings of the home group, on a node whose other groups have these settings.
     pub(super) fn of_home<H>(&self) -> ReplicaSettings<H> {
-        ReplicaSettings { timeout: self.timeout, snapshots: self.snapshots.clone(), ..ReplicaSettings::new() }
+        ReplicaSettings { timeout: self.timeout, snapshots: self.snapshots.clone(), rights: self.rights.of_home() }
     }
 
-    #[expect(clippy::unused_self)]
-    pub(super) fn service(&self, router: Arc<Router>, shared: Arc<Shared>) -> Arc<ReplicaService<A>> {
-        ReplicaService::new(router, shared)
+    pub(super) fn service(&self, router: Arc<Router>, shared: Arc<Shared>, state: State<A>) -> Arc<ReplicaService<A>>
+    where
+        A: Application,
+    {
+        let clients = Clients::new(router.clone(), shared.clone(), state, self.rights.clone());
+        ReplicaService::new(router, shared, clients)
     }
 }
 
 impl<A> Clone for ReplicaSettings<A> {
     fn clone(&self) -> Self {
-        ReplicaSettings { snapshots: self.snapshots.clone(), ..*self }
+        ReplicaSettings { snapshots: self.snapshots.clone(), rights: self.rights.clone(), ..*self }
     }
 }

@@ -220,7 +220,7 @@ impl<A: Replicated> Groups<A> {
         let state = State::default();
         let shared = self.shared();
         let machine = claim.open(Machine::new(state.clone(), shared.clone()), opener).await?;
-        let serve = |router| settings.service(router, shared.clone());
+        let serve = |router| settings.service(router, shared.clone(), state.clone());
         let service = home.host.open_group(group, machine, options, route::policy(settings.timeout), serve).await?;
         let node = Node::new(service.router.clone(), shared, home.host.clone(), home.dir.clone(), home.config.clone());
         Ok(Replica::new(node, state))

@@ -27,6 +27,7 @@
 mod clocks;
 mod conformance;
 mod network;
+mod remotes;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{Ipv4Addr, SocketAddr};

@@ -10,6 +10,7 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use raft_core::NodeId;
+use raft_node_client::Client;
 use tokio::net::UdpSocket;
 use tokio::runtime::Handle;
 use tokio::sync::oneshot;
@@ -31,6 +32,8 @@ struct Links {
     /// The node that each port belongs to.
     owners: HashMap<u16, NodeId>,
     isolated: BTreeSet<NodeId>,
+    /// The clients that are cut off, by their ports. Each is kept, so that the system gives its port to nobody else.
+    isolated_clients: HashMap<u16, Client>,
 }
 
 impl Links {
@@ -38,7 +41,8 @@ impl Links {
     fn open(&self, node: NodeId, other: SocketAddr) -> Option<SocketAddr> {
         let ends = [Some(&node), self.owners.get(&other.port())];
         let is_cut = ends.into_iter().flatten().any(|end| self.isolated.contains(end));
-        self.listening.get(&node).copied().filter(|_| !is_cut)
+        let is_isolated_client = self.isolated_clients.contains_key(&other.port());
+        self.listening.get(&node).copied().filter(|_| !is_cut && !is_isolated_client)
     }
 }
 
@@ -80,6 +84,16 @@ impl Network {
             isolated.insert(node);
         } else {
             isolated.remove(&node);
+        }
+    }
+
+    pub(super) fn isolate_client(&self, client: Client) {
+        self.links.lock().isolated_clients.extend(client.port().map(|port| (port, client)));
+    }
+
+    pub(super) fn reconnect_client(&self, client: &Client) {
+        if let Some(port) = client.port() {
+            self.links.lock().isolated_clients.remove(&port);
         }
     }
 

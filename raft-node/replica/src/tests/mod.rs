@@ -4,6 +4,7 @@ mod changes;
 mod faults;
 mod groups;
 mod leadership;
+mod remote;
 mod stored_time;
 mod time;
 mod wrong_clocks;

@@ -1,0 +1,140 @@
+//! Serves the calls of [`Remote`](crate::Remote)s.
+//!
+//! The native port hands over the requests that have come together. One task on the application's runtime decodes them, asks
+//! the closure, and proposes all commands in one batch. So the application's code never runs on the node's loop, and an
+//! idle replica has neither a thread nor a task for its clients. The replies go from the state machine straight to the port.
+
+mod reads;
+mod writes;
+
+use std::sync::Arc;
+
+use raft_node_api::protocol::{Request, Response};
+use raft_node_api::{Consistency, RequestError};
+use raft_node_cluster::route::Router;
+use raft_node_remote::wire;
+use raft_node_runtime::server::{Taker, Ticket};
+use tokio::runtime::Handle;
+
+#[cfg(any(test, feature = "fuzzing"))]
+pub(super) use self::writes::normalise;
+use super::error::ReplicaError;
+use super::owners::Owners;
+use super::replicated::{Application, State};
+use super::rights::{Admin, Caller, Rights};
+use super::shared::Shared;
+use super::versions::Gate;
+
+/// Most characters of a refusal. A decoder's error may quote all of a request.
+const REFUSAL_CHARS: usize = 1000;
+
+pub(super) struct Clients<A> {
+    router: Arc<Router>,
+    shared: Arc<Shared>,
+    state: State<A>,
+    rights: Rights<A>,
+    owners: Owners,
+    versions: Gate,
+    runtime: Handle,
+}
+
+impl<A: Application> Clients<A> {
+    /// Must be called within the application's runtime.
+    pub(super) fn new(router: Arc<Router>, shared: Arc<Shared>, state: State<A>, rights: Rights<A>) -> Arc<Self> {
+        let runtime = Handle::current();
+        Arc::new(Clients {
+            router,
+            shared,
+            state,
+            rights,
+            owners: Owners::default(),
+            versions: Gate::default(),
+            runtime,
+        })
+    }
+
+    fn caller<'a>(&self, name: &'a str) -> Caller<'a> {
+        Caller { name, group: self.router.raft.group() }
+    }
+
+    async fn serve(self: Arc<Self>, requests: Vec<(Ticket, Request)>) {
+        let Some((first, _)) = requests.first() else { return };
+        let served = self.rights.check_served(self.caller(first.caller()));
+        let (mut writes, mut stale, mut linearizable) = (Vec::new(), Vec::new(), Vec::new());
+        for (ticket, request) in requests {
+            if is_remote(&request)
+                && let Err(refusal) = &served
+            {
+                refuse(ticket, refusal.clone());
+                continue;
+            }
+            match request {
+                Request::Write { command, .. } if wire::is_remote(&command) => writes.push((ticket, command)),
+                Request::Read { query, consistency: Consistency::Stale, .. } => stale.push((ticket, query)),
+                Request::Read { query, .. } => linearizable.push((ticket, query)),
+                request => self.administer(ticket, request),
+            }
+        }
+        self.submit(writes);
+        tokio::join!(self.read_stale(stale), self.read(linearizable));
+    }
+
+    fn administer(&self, ticket: Ticket, request: Request) {
+        let Some(admin) = admin_call(&request) else { return };
+        if let Err(refusal) = self.rights.check_admin(self.caller(ticket.caller()), admin) {
+            return refuse(ticket, refusal);
+        }
+        match request {
+            Request::Write { command, .. } => self.router.raft.propose_batch(vec![ticket.propose(command)]),
+            request => ticket.pass_on(request),
+        }
+    }
+
+    /// Sends the client to the leader, or to any other node. Nothing was done.
+    fn redirect(&self, ticket: Ticket) {
+        let raft = &self.router.raft;
+        let hint = raft.leader().borrow().filter(|leader| *leader != raft.id());
+        ticket.fail(RequestError::NotLeader { hint });
+    }
+}
+
+impl<A: Application> Taker for Clients<A> {
+    fn takes(&self, caller: &str, request: &Request) -> bool {
+        is_remote(request)
+            || self.rights.guards_admin() && admin_call(request).is_some() && !self.caller(caller).is_member()
+    }
+
+    fn take(self: Arc<Self>, requests: Vec<(Ticket, Request)>) {
+        self.runtime.clone().spawn(self.serve(requests));
+    }
+}
+
+/// Whether a [`Remote`](crate::Remote) has sent the request.
+pub(super) fn is_remote(request: &Request) -> bool {
+    matches!(request, Request::Write { command: body, .. } | Request::Read { query: body, .. } if wire::is_remote(body))
+}
+
+/// What a client's request administers, if it was admitted and does not come from a `Remote`.
+fn admin_call(request: &Request) -> Option<Admin> {
+    match request {
+        // The only raw command that a client is admitted with.
+        Request::Write { .. } => Some(Admin::Verify),
+        Request::Member { .. } => Some(Admin::ChangeMembers),
+        Request::Transfer { .. } => Some(Admin::TransferLeadership),
+        Request::Snapshot { .. } => Some(Admin::Snapshot),
+        Request::Backup { .. } => Some(Admin::Backup),
+        // A client needs these to find the members, and to stay with its cluster.
+        Request::Read { .. } | Request::Status { .. } => None,
+    }
+}
+
+/// Tells the client why its call has no effect. A `Remote` repeats a command after [`ReplicaError::Unavailable`].
+fn refuse(ticket: Ticket, error: ReplicaError) {
+    let short = |why: String| why.chars().take(REFUSAL_CHARS).collect();
+    ticket.respond(&match error {
+        ReplicaError::Stopped => Response::ShuttingDown,
+        ReplicaError::Unavailable(why) => Response::Refused { later: true, why: short(why) },
+        ReplicaError::Refused(why) => Response::BadRequest(short(why)),
+        other => Response::BadRequest(short(other.to_string())),
+    });
+}

@@ -1,0 +1,70 @@
+//! The queries of clients. Any member answers them.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use raft_node_api::protocol::Response;
+use raft_node_api::{Consistency, RequestError};
+use raft_node_runtime::server::Ticket;
+use tokio::time::{Instant, timeout, timeout_at};
+
+use super::{Clients, refuse};
+use crate::replicated::Application;
+
+/// How long queries wait for this node to catch up, and again for its state, before their client is sent to another node.
+const WAIT_FOR: Duration = Duration::from_secs(2);
+
+impl<A: Application> Clients<A> {
+    /// Answers queries once this node has applied all that was committed before they came.
+    pub(super) async fn read(self: &Arc<Self>, reads: Vec<(Ticket, Bytes)>) {
+        if reads.is_empty() {
+            return;
+        }
+        match timeout(WAIT_FOR, self.router.raft.read(Bytes::new(), Consistency::Linearizable)).await {
+            Ok(Ok(_)) => self.answer_all(reads).await,
+            Ok(Err(busy @ RequestError::Busy { .. })) => {
+                reads.into_iter().for_each(|(ticket, _)| ticket.fail(busy.clone()));
+            }
+            _ => reads.into_iter().for_each(|(ticket, _)| self.redirect(ticket)),
+        }
+    }
+
+    /// Answers queries from the present state, unless this node is no member: then its state is empty, or stands still.
+    pub(super) async fn read_stale(self: &Arc<Self>, reads: Vec<(Ticket, Bytes)>) {
+        if reads.is_empty() {
+            return;
+        }
+        let raft = &self.router.raft;
+        if raft.watch().borrow().membership.contains(raft.id()) {
+            self.answer_all(reads).await;
+        } else {
+            reads.into_iter().for_each(|(ticket, _)| self.redirect(ticket));
+        }
+    }
+
+    /// Each query waits for one of its client's turns, and then lets other tasks run. So a client's flood of queries holds up
+    /// only that client.
+    async fn answer_all(self: &Arc<Self>, reads: Vec<(Ticket, Bytes)>) {
+        let mut is_locked = false;
+        for (ticket, body) in reads {
+            let turn = ticket.turn().await;
+            tokio::task::yield_now().await;
+            if let Some(busy) = ticket.refuses_answer() {
+                drop(turn);
+                ticket.fail(busy);
+                continue;
+            }
+            let end = if is_locked { Instant::now() } else { Instant::now() + WAIT_FOR };
+            let query = self.rights.query(self.caller(ticket.caller()), &body, &self.state, &self.shared);
+            let answered = timeout_at(end, query).await;
+            drop(turn);
+            is_locked = answered.is_err();
+            match answered {
+                Ok(Ok(answer)) => ticket.respond(&Response::Done(answer.into())),
+                Ok(Err(refusal)) => refuse(ticket, refusal),
+                Err(_) => self.redirect(ticket),
+            }
+        }
+    }
+}

@@ -1,0 +1,256 @@
+//! What an application gives in order to serve clients that are no members: its queries, and the closure with the rights.
+
+use std::marker::PhantomData;
+use std::sync::Arc;
+
+use futures_util::future::BoxFuture;
+use raft_core::GroupId;
+use raft_net::ClientConnection;
+use raft_node_remote::wire;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+use super::error::{ReplicaError, caught};
+use super::reads;
+use super::replicated::{Application, State};
+use super::shared::Shared;
+
+/// The queries that a [`Remote`](crate::Remote) can send. Implement it for your [`App`](crate::App) or
+/// [`DiskApp`](crate::DiskApp), and call [`serve_clients`](crate::ReplicaBuilder::serve_clients).
+///
+/// Queries and answers have the [formats](crate::App#formats) of commands and replies, but are never stored. A node
+/// refuses a query that it does not know, so upgrade the nodes before their clients.
+pub trait Queries {
+    /// What a client asks; usually an enum.
+    type Query: Serialize + DeserializeOwned + Send;
+    /// What the client gets. Make it a `Result` if queries can fail.
+    type Answer: Serialize + DeserializeOwned + Send;
+
+    /// Answers a query, on one node. Commands wait while this runs, so it must be short, whatever a client asks. It must
+    /// change nothing. After a panic the query is refused, and the node goes on.
+    fn query(&self, query: Self::Query) -> Self::Answer;
+}
+
+/// What a client asks for. The closure of [`serve_clients`](crate::ReplicaBuilder::serve_clients) decides about it.
+#[derive(Debug)]
+#[non_exhaustive]
+pub enum Call<'a, Command, Query> {
+    /// To have this command applied.
+    Submit(&'a Command),
+    /// To have this query answered.
+    Query(&'a Query),
+    /// To read the stream of changes, which shows the commands and replies of all clients.
+    Watch,
+    /// To administer the cluster, as the commands of the program `raft-node` do.
+    Admin(Admin),
+}
+
+/// An administrative [`Call`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Admin {
+    /// Adds, promotes, moves or removes members.
+    ChangeMembers,
+    /// Makes another node the leader.
+    TransferLeadership,
+    /// Has a node write a snapshot, and compact its log.
+    Snapshot,
+    /// Fetches a backup, which holds the whole state.
+    Backup,
+    /// Has all members compute a checksum of their state.
+    Verify,
+}
+
+/// The query type of an application's state.
+pub(super) type QueryOf<A> = <<A as Application>::State as Queries>::Query;
+
+/// Who makes a call, and in which group.
+#[derive(Clone, Copy)]
+pub(super) struct Caller<'a> {
+    pub(super) name: &'a str,
+    pub(super) group: GroupId,
+}
+
+impl Caller<'_> {
+    /// A member calls on behalf of its own program, so it needs no rights.
+    pub(super) fn is_member(&self) -> bool {
+        ClientConnection::node_named(self.name).is_some()
+    }
+}
+
+type AdminRights = Arc<dyn Fn(Caller<'_>, Admin) -> Result<(), ReplicaError> + Send + Sync>;
+
+/// The rights of a replica's clients. By default it serves none.
+pub(super) struct Rights<A> {
+    typed: Option<Arc<dyn Typed<A>>>,
+    admin: Option<AdminRights>,
+}
+
+impl<A> Default for Rights<A> {
+    fn default() -> Self {
+        Rights { typed: None, admin: None }
+    }
+}
+
+impl<A> Clone for Rights<A> {
+    fn clone(&self) -> Self {
+        Rights { typed: self.typed.clone(), admin: self.admin.clone() }
+    }
+}
+
+impl<A> Rights<A> {
+    /// The rights in the home group, on a node whose other groups have these rights. Clients can only administer it.
+    pub(super) fn of_home<H>(&self) -> Rights<H> {
+        Rights { typed: None, admin: self.admin.clone() }
+    }
+
+    /// Whether the closure decides about administrative calls. Otherwise every client may make them.
+    pub(super) fn guards_admin(&self) -> bool {
+        self.admin.is_some()
+    }
+
+    pub(super) fn check_admin(&self, caller: Caller<'_>, admin: Admin) -> Result<(), ReplicaError> {
+        self.admin.as_ref().map_or(Ok(()), |check| check(caller, admin))
+    }
+}
+
+impl<A: Application> Rights<A> {
+    pub(super) fn new(
+        allows: impl Fn(&str, GroupId, Call<'_, A::Command, QueryOf<A>>) -> bool + Send + Sync + 'static,
+    ) -> Self
+    where
+        A::State: Queries,
+    {
+        let closure = Arc::new(Closure { allows, application: PhantomData::<fn() -> A> });
+        let typed = closure.clone();
+        Rights {
+            typed: Some(typed),
+            admin: Some(Arc::new(move |caller, admin| closure.check(caller, Call::Admin(admin)))),
+        }
+    }
+
+    /// Refuses a caller that can make no call at all.
+    pub(super) fn check_served(&self, caller: Caller<'_>) -> Result<(), ReplicaError> {
+        if self.typed.is_some() || caller.is_member() { Ok(()) } else { Err(not_served()) }
+    }
+
+    pub(super) fn check_submit(&self, caller: Caller<'_>, command: &A::Command) -> Result<(), ReplicaError> {
+        match &self.typed {
+            Some(typed) => typed.check_submit(caller, command),
+            None => self.check_served(caller),
+        }
+    }
+
+    #[expect(dead_code)]
+    pub(super) fn check_watch(&self, caller: Caller<'_>) -> Result<(), ReplicaError> {
+        match &self.typed {
+            Some(typed) => typed.check_watch(caller),
+            None => self.check_served(caller),
+        }
+    }
+
+    /// Decodes a query, checks the caller's right to it, and returns the encoded answer.
+    pub(super) async fn query(
+        &self,
+        caller: Caller<'_>,
+        body: &[u8],
+        state: &State<A>,
+        shared: &Shared,
+    ) -> Result<Vec<u8>, ReplicaError> {
+        self.typed.as_ref().ok_or_else(not_served)?.query(caller, body, state, shared).await
+    }
+}
+
+fn not_served() -> ReplicaError {
+    ReplicaError::Refused("this node serves no clients: its program has not called `serve_clients`".to_owned())
+}
+
+/// Calls the application for a client. The message of a panic may show the state, so only the log gets it.
+pub(super) fn guarded<T>(what: &str, call: impl FnOnce() -> Result<T, ReplicaError>) -> Result<T, ReplicaError> {
+    caught(call).unwrap_or_else(|panic| {
+        tracing::error!(panic, "{what} has panicked; the client's call is refused");
+        Err(ReplicaError::Refused(format!("{what} has panicked")))
+    })
+}
+
+/// The closure, with the type of the queries hidden.
+trait Typed<A>: Send + Sync {
+    fn check_submit(&self, caller: Caller<'_>, command: &A::Command) -> Result<(), ReplicaError>
+    where
+        A: Application;
+
+    fn check_watch(&self, caller: Caller<'_>) -> Result<(), ReplicaError>;
+
+    fn query<'a>(
+        &'a self,
+        caller: Caller<'a>,
+        body: &'a [u8],
+        state: &'a State<A>,
+        shared: &'a Shared,
+    ) -> BoxFuture<'a, Result<Vec<u8>, ReplicaError>>;
+}
+
+struct Closure<A, F> {
+    allows: F,
+    application: PhantomData<fn() -> A>,
+}
+
+impl<A, F> Closure<A, F>
+where
+    A: Application<State: Queries>,
+    F: Fn(&str, GroupId, Call<'_, A::Command, QueryOf<A>>) -> bool,
+{
+    fn check(&self, caller: Caller<'_>, call: Call<'_, A::Command, QueryOf<A>>) -> Result<(), ReplicaError> {
+        let what = match call {
+            Call::Submit(_) => "submit this command",
+            Call::Query(_) => "ask this query",
+            Call::Watch => "read the changes",
+            Call::Admin(Admin::ChangeMembers) => "change the members",
+            Call::Admin(Admin::TransferLeadership) => "transfer leadership",
+            Call::Admin(Admin::Snapshot) => "ask for a snapshot",
+            Call::Admin(Admin::Backup) => "fetch a backup",
+            Call::Admin(Admin::Verify) => "ask for checksums",
+        };
+        let Caller { name, group } = caller;
+        if caller.is_member() || guarded("the closure of `serve_clients`", || Ok((self.allows)(name, group, call)))? {
+            return Ok(());
+        }
+        Err(ReplicaError::Refused(format!("client `{name}` may not {what}")))
+    }
+}
+
+impl<A, F> Typed<A> for Closure<A, F>
+where
+    A: Application<State: Queries>,
+    F: Fn(&str, GroupId, Call<'_, A::Command, QueryOf<A>>) -> bool + Send + Sync,
+{
+    fn check_submit(&self, caller: Caller<'_>, command: &A::Command) -> Result<(), ReplicaError> {
+        self.check(caller, Call::Submit(command))
+    }
+
+    fn check_watch(&self, caller: Caller<'_>) -> Result<(), ReplicaError> {
+        self.check(caller, Call::Watch)
+    }
+
+    fn query<'a>(
+        &'a self,
+        caller: Caller<'a>,
+        body: &'a [u8],
+        state: &'a State<A>,
+        shared: &'a Shared,
+    ) -> BoxFuture<'a, Result<Vec<u8>, ReplicaError>> {
+        Box::pin(async move {
+            let query: QueryOf<A> = guarded("the decoder of queries", || {
+                wire::decode_untrusted(wire::QUERY, body)
+                    .map_err(|why| ReplicaError::Refused(format!("the query cannot be decoded: {why}")))
+            })?;
+            self.check(caller, Call::Query(&query))?;
+            let run = |state: &A::State| guarded("the query", || Ok((shared.feed.state_index(), state.query(query))));
+            let (index, answer) = reads::read(state, &shared.work, run).await??;
+            guarded("the encoder of answers", move || {
+                wire::encode_answer(index, &answer)
+                    .map_err(|why| ReplicaError::Refused(format!("the answer cannot be encoded: {why}")))
+            })
+        })
+    }
+}
