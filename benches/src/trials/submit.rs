@@ -1,12 +1,12 @@
-//! `Replica::submit` beside `Raft::propose`: three nodes in one process, with logs on the disk and QUIC between them.
+//! `Replica::submit` and `Remote::submit` beside `Raft::propose`: three nodes in one process, with logs on the disk and QUIC between them.
 //!
-//! All three ways write to the same cluster, in turn. What is proposed has no session, and is not decoded.
+//! All ways write to the same cluster, in turn. What is proposed has no session, and is not decoded.
 
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, anyhow};
 use raft_node::pki::{CertificateAuthority, DEFAULT_VALIDITY};
-use raft_node::{App, NodeId, Replica, TlsIdentity};
+use raft_node::{App, NodeId, Queries, Remote, Replica, TlsIdentity};
 use serde::{Deserialize, Serialize};
 use tokio::task::JoinSet;
 use xtask_cluster::flags::SubmitArgs;
@@ -35,34 +35,52 @@ impl<const USES_TIME: bool> App for Length<USES_TIME> {
     }
 }
 
+impl<const USES_TIME: bool> Queries for Length<USES_TIME> {
+    type Query = ();
+    type Answer = u64;
+
+    fn query(&self, (): ()) -> u64 {
+        self.0
+    }
+}
+
+/// The nodes, and a client that is no member.
+struct Cluster<A> {
+    nodes: Vec<Replica<A>>,
+    remote: Remote<String, u64>,
+}
+
 #[derive(Clone, Copy, PartialEq)]
 enum Way {
     Propose,
     SubmitAtLeader,
     SubmitAtFollower,
+    SubmitAtRemote,
 }
 
-const WAYS: [(Way, &str); 3] = [
+const WAYS: [(Way, &str); 4] = [
     (Way::Propose, "propose at the leader"),
     (Way::SubmitAtLeader, "submit at the leader"),
     (Way::SubmitAtFollower, "submit at a follower"),
+    (Way::SubmitAtRemote, "submit at a remote"),
 ];
 
 /// Writes a second.
-async fn measure<A: App<Command = String>>(nodes: &[Replica<A>], way: Way, args: &SubmitArgs) -> Result<f64> {
+async fn measure<A: App<Command = String>>(cluster: &Cluster<A>, way: Way, args: &SubmitArgs) -> Result<f64> {
+    let Cluster { nodes, remote } = cluster;
     let leader = nodes[0].ready().await?;
     let node = nodes.iter().find(|node| (node.id() == leader) != (way == Way::SubmitAtFollower)).context("no node")?;
     let (begin, time, mut tasks) = (Instant::now(), Duration::from_secs_f64(args.seconds), JoinSet::new());
     for _ in 0..args.tasks {
-        let node = node.clone();
+        let (node, remote) = (node.clone(), remote.clone());
         tasks.spawn(async move {
             let mut writes = 0_u64;
             while begin.elapsed() < time {
                 let command = "x".repeat(PAYLOAD);
-                if way == Way::Propose {
-                    node.raft().propose(command).await?;
-                } else {
-                    node.submit(command).await?;
+                match way {
+                    Way::Propose => _ = node.raft().propose(command).await?,
+                    Way::SubmitAtLeader | Way::SubmitAtFollower => _ = node.submit(command).await?,
+                    Way::SubmitAtRemote => _ = remote.submit(command).await?,
                 }
                 writes += 1;
             }
@@ -74,12 +92,12 @@ async fn measure<A: App<Command = String>>(nodes: &[Replica<A>], way: Way, args:
     (nodes[0].ready().await? == leader).then_some(rate).ok_or_else(|| anyhow!("the leader has changed"))
 }
 
-async fn compare<A: App<Command = String>>(nodes: &[Replica<A>], args: &SubmitArgs) -> Result<Outcome> {
+async fn compare<A: App<Command = String>>(cluster: &Cluster<A>, args: &SubmitArgs) -> Result<Outcome> {
     let mut rates = WAYS.map(|_| Vec::new());
     let mut rejected = Vec::new();
     for turn in turns::all(1 + args.repetitions, 1, WAYS.len()) {
         let (way, name) = WAYS[turn.side];
-        let rate = attempt(name, &mut rejected, async || measure(nodes, way, args).await).await?;
+        let rate = attempt(name, &mut rejected, async || measure(cluster, way, args).await).await?;
         // The first round warms up.
         if turn.round > 0 {
             rates[turn.side].push(rate);
@@ -111,12 +129,17 @@ async fn run_with<const USES_TIME: bool>(args: &SubmitArgs) -> Result<Outcome> {
         let own = authority.issue_node("bench", NodeId(*id), DEFAULT_VALIDITY)?;
         let builder = Replica::builder(Length::<USES_TIME>::default())
             .tls(TlsIdentity::from_pem(&authority.credentials().cert_pem, &own.cert_pem, &own.key_pem)?)
+            .serve_clients(|name, _| name == "load")
             .data_dir(args.stage.dir.join(format!("node-{id}.data")))
             .peers(addresses.iter().map(|(id, address)| (NodeId(*id), address.to_string())));
         nodes.push(builder.start().await?);
     }
-    let outcome = compare(&nodes, args).await;
-    for node in nodes {
+    let own = authority.issue_client("bench", "load", DEFAULT_VALIDITY)?;
+    let tls = TlsIdentity::from_pem(&authority.credentials().cert_pem, &own.cert_pem, &own.key_pem)?;
+    let remote = Remote::connect(addresses.values().map(ToString::to_string), tls).await?;
+    let cluster = Cluster { nodes, remote };
+    let outcome = compare(&cluster, args).await;
+    for node in cluster.nodes {
         node.shutdown().await?;
     }
     outcome

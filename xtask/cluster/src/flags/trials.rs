@@ -163,7 +163,7 @@ impl ClientKind {
     }
 }
 
-/// `Replica::submit` at the leader and at a follower, beside bytes that are proposed at the leader (1 minute)
+/// `Replica::submit` at the leader and at a follower, and `Remote::submit`, beside proposed bytes (1 to 2 minutes)
 #[derive(Debug, clap::Args)]
 pub struct SubmitArgs {
     #[command(flatten)]
