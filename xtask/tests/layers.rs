@@ -45,7 +45,19 @@ fn runtime_imports_point_one_way() {
 fn cluster_imports_point_one_way() {
     check(
         "raft-node/cluster",
-        &["address", "disk", "route", "status", "members", "verify", "repair", "monitoring", "node"],
+        &[
+            "address",
+            "disk",
+            "route",
+            "status",
+            "trouble",
+            "members",
+            "verify",
+            "repair",
+            "monitoring",
+            "node",
+            "backups",
+        ],
     );
 }
 

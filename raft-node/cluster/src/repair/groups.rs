@@ -14,6 +14,7 @@ use raft_core::{GroupId, NodeId};
 use raft_node_api::protocol::{NodeStatus, Request, Response};
 use raft_node_api::{Consistency, ShardId, joining};
 use raft_node_client::Forwarder;
+use raft_node_runtime::layout;
 use tokio::time::{Instant, sleep};
 
 use super::plan::is_settled;
@@ -26,7 +27,7 @@ const AT_A_TIME: usize = 32;
 
 /// The groups beside the home group that have a folder in the data directory `dir`.
 pub(super) fn stored(dir: &Path) -> io::Result<BTreeSet<GroupId>> {
-    let folders = match fs::read_dir(dir.join("groups")) {
+    let folders = match fs::read_dir(dir.join(layout::GROUPS)) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(BTreeSet::new()),
         folders => folders?,
     };
