@@ -1,21 +1,23 @@
 //! A node whose state machine is not the key-value store, and adds nothing to monitoring.
 
 use std::convert::Infallible;
+use std::io::{self, Write};
 use std::net::SocketAddr;
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::BytesMut;
-use raft_core::{Entries, LogIndex, NodeId};
+use raft_core::{Entries, LogIndex, NodeId, Status};
 use raft_net::TlsIdentity;
 use raft_net::pki::{CertificateAuthority, DEFAULT_VALIDITY};
-use raft_node_api::{Replies, StateMachine};
-use raft_node_runtime::Raft;
+use raft_node_api::{Cut, Replies, StateMachine};
+use raft_node_runtime::{Builder, Raft};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 
-use super::{Application, Findings, Monitor, Node, serve};
+use super::{Application, Disk, Findings, Monitor, Node, Overview, Shards, serve};
 
 #[derive(Default)]
 struct Empty(LogIndex);
@@ -33,6 +35,16 @@ impl StateMachine for Empty {
     }
 
     fn query(&mut self, _: &[u8], _: &mut BytesMut) -> Result<(), Infallible> {
+        Ok(())
+    }
+
+    fn cut(&mut self) -> Result<Option<Box<dyn Cut>>, Infallible> {
+        Ok(Some(Box::new(Empty::default())))
+    }
+}
+
+impl Cut for Empty {
+    fn write_to(self: Box<Self>, _: &mut dyn Write) -> io::Result<()> {
         Ok(())
     }
 }
@@ -57,27 +69,34 @@ async fn wait_for(address: SocketAddr, path: &str, words: &[&str]) {
     assert!(is_in_time, "{path} lacks one of {words:?}: {response}");
 }
 
-#[tokio::test]
-async fn any_state_machine_gets_health_the_page_and_the_metrics_of_the_alerts() {
-    let (id, dir) = (NodeId(1), tempfile::tempdir().unwrap());
+/// The findings of node 1, and the builder of its Raft.
+fn node(dir: &Path, application: Arc<dyn Application>) -> (Arc<Findings>, Builder<Empty>) {
+    let id = NodeId(1);
     let ca = CertificateAuthority::generate(DEFAULT_VALIDITY).unwrap();
     let own = ca.issue_node("demo", id, DEFAULT_VALIDITY).unwrap();
     let tls = TlsIdentity::from_pem(&ca.credentials().cert_pem, &own.cert_pem, &own.key_pem).unwrap();
     let findings = Findings::new(Node {
         id,
         cluster: "demo".to_owned(),
-        data_dir: dir.path().to_owned(),
+        data_dir: dir.to_owned(),
         tls: watch::channel(tls.clone()).1,
         repair: None,
-        application: Arc::new(Plain),
+        application,
     });
+    let builder = Raft::builder(Empty::default()).identity(id, "demo").data_dir(dir).tls(tls);
+    (findings, builder.listen("127.0.0.1:0".parse().unwrap()))
+}
+
+#[tokio::test]
+async fn any_state_machine_gets_health_the_page_and_the_metrics_of_the_alerts() {
+    let dir = tempfile::tempdir().unwrap();
+    let (findings, builder) = node(dir.path(), Arc::new(Plain));
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
     tokio::spawn(serve(listener, findings.clone()));
     wait_for(address, "/health", &[" 503 ", "it is starting"]).await;
 
-    let builder = Raft::builder(Empty::default()).identity(id, "demo").data_dir(dir.path()).tls(tls);
-    let raft = builder.listen("127.0.0.1:0".parse().unwrap()).start().await.unwrap();
+    let raft = builder.start().await.unwrap();
     let mut monitor = Monitor::new(findings, 1);
     let asking = async {
         wait_for(address, "/health", &[" 200 ", "ready"]).await;
@@ -100,4 +119,50 @@ async fn any_state_machine_gets_health_the_page_and_the_metrics_of_the_alerts() 
     wait_for(address, "/health", &[" 503 ", "it is stopping"]).await;
     raft.shutdown();
     raft.stopped().await.unwrap();
+}
+
+struct FullDisk;
+
+impl Application for FullDisk {
+    fn measure_disk(&self, _: &Path, _: &Status) -> io::Result<(Disk, u64)> {
+        Ok((Disk { size: 1 << 30, free: 0, scarce_inodes: None }, 0))
+    }
+}
+
+struct OneShard {
+    copy: Raft,
+}
+
+impl Shards for OneShard {
+    fn overview(&self) -> Overview {
+        Overview::default()
+    }
+
+    fn copies(&self) -> Vec<Raft> {
+        vec![self.copy.clone()]
+    }
+
+    fn set_fit_to_lead(&self, _: bool) {}
+}
+
+#[tokio::test]
+async fn a_full_disk_has_the_logs_of_shards_compacted() {
+    let dirs = [(); 2].map(|()| tempfile::tempdir().unwrap());
+    let [(findings, home), (_, copy)] = dirs.each_ref().map(|dir| node(dir.path(), Arc::new(FullDisk)));
+    let (home, copy) = tokio::try_join!(home.start(), copy.start()).unwrap();
+    findings.add_shards(Arc::new(OneShard { copy: copy.clone() }));
+    let mut monitor = Monitor::new(findings, 1);
+    let compacted = async {
+        while copy.status().await.unwrap().log_start.index == LogIndex::ZERO {
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+    };
+    tokio::select! {
+        never = monitor.run(&home) => match never {},
+        outcome = tokio::time::timeout(Duration::from_mins(1), compacted) => outcome.unwrap(),
+    }
+    for raft in [home, copy] {
+        raft.shutdown();
+        raft.stopped().await.unwrap();
+    }
 }
