@@ -353,6 +353,18 @@ impl Member {
     pub fn is_learner(&self) -> bool {
         self.role == "learner"
     }
+
+    /// Whether it has a vote in the old configuration, or in the only one.
+    #[doc(hidden)]
+    pub fn votes_before_change(&self) -> bool {
+        self.is_voter() || self.role == "outgoing"
+    }
+
+    /// Whether it has a vote in the new configuration, or in the only one.
+    #[doc(hidden)]
+    pub fn votes_after_change(&self) -> bool {
+        self.is_voter() || self.role == "incoming"
+    }
 }
 
 /// Why a frame cannot be read. The connection can only go on after [`TooLong`](Self::TooLong).
