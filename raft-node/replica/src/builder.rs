@@ -379,11 +379,14 @@ impl<A: Replicated> ReplicaBuilder<A> {
 
     /// Like [`survivor_async`](Self::survivor_async), but it blocks the calling thread.
     ///
+    /// The recovery also writes a snapshot with a far higher index, so that a reader of [changes](Replica::changes_after)
+    /// who knows a lost index is told of the gap. If the recovery fails or is interrupted, repeat it before the next start.
+    ///
     /// # Errors
     /// As there.
     pub fn survivor(self) -> Result<Survivor, StartError> {
         let forget_repair = self.forget_repair()?;
-        Ok(self.into_node()?.0.survivor()?.prepared_by(forget_repair))
+        Ok(self.into_node()?.0.survivor_with_raised_index()?.prepared_by(forget_repair))
     }
 
     /// What gives up a repair that was under way. The next start would set the files aside that the cluster begins from.

@@ -193,7 +193,7 @@ async fn fence(node: &Node) -> u64 {
 }
 
 #[tokio::test]
-async fn fences_rise_across_two_restores_of_one_backup_and_two_recoveries_of_one_copy() {
+async fn fences_and_indexes_rise_across_two_restores_of_one_backup_and_two_recoveries_of_one_copy() {
     let site = Site::new(3);
     let place = |id| site.place(builder(), id, &[id]);
     let (file, copy) = (site.dir.path().join("backup"), site.dir.path().join("copy"));
@@ -224,6 +224,11 @@ async fn fences_rise_across_two_restores_of_one_backup_and_two_recoveries_of_one
         place(3).survivor_async().await.unwrap().recover().unwrap();
         let node = place(3).start().await.unwrap();
         fences.push(fence(&node).await);
+        let index = node.submit_with_index(deposit(1, 1)).await.unwrap().0;
+        assert!(index > known, "{index} after {known}");
+        assert!(matches!(node.changes_after(known).next().await, Err(ReplicaError::Missed { .. })));
+        assert_eq!(balance(&node, 1).await, 7);
+        known = index;
         node.shutdown().await.unwrap();
     }
     assert!(fences.is_sorted_by(|earlier, later| earlier < later), "{fences:?}");

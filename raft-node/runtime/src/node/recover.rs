@@ -1,11 +1,14 @@
 //! Beginning again from one node when a majority of the others is lost for good: what is on its disk, and the write that makes it the only voter.
 
+mod raised;
+
 use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::SystemTime;
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use raft_core::{
     Entries, EntryKind, GroupId, Instant, LogId, LogIndex, Membership, Raft as Core, Segment, SnapshotMeta, Status,
     Term, Write, WriteSeq,
@@ -47,6 +50,18 @@ pub struct Survivor {
     /// `None` if the recovery is forced.
     surveyor: Option<Surveyor>,
     preparation: Option<Preparation>,
+    finish: Option<Finish>,
+}
+
+/// See [`Survivor::finished_by`]. The lock only makes the survivor `Sync`.
+struct Finish(Mutex<Box<FinishFn>>);
+
+type FinishFn = dyn FnOnce(Alone) -> Result<(), StartError> + Send;
+
+impl std::fmt::Debug for Finish {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("Finish")
+    }
 }
 
 /// See [`Survivor::prepared_by`].
@@ -93,6 +108,12 @@ impl Survivor {
         self
     }
 
+    /// Has [`recover`](Self::recover) call `finish` after its write.
+    fn finished_by(mut self, finish: impl FnOnce(Alone) -> Result<(), StartError> + Send + 'static) -> Self {
+        self.finish = Some(Finish(Mutex::new(Box::new(finish))));
+        self
+    }
+
     /// Makes this node the only voter, in one durable write. This cannot be undone.
     ///
     /// First the builder's peers and the members are asked, with its certificate and network settings, unless the
@@ -117,7 +138,10 @@ impl Survivor {
         if let Some(Preparation(prepare)) = self.preparation.take() {
             prepare()?;
         }
-        Ok(self.write()?)
+        match self.finish.take() {
+            Some(Finish(finish)) => finish.into_inner()(self.recover_with(&[])?),
+            None => Ok(self.write()?),
+        }
     }
 
     /// Like [`recover`](Self::recover), on a thread for blocking work. The recovery goes on if the future is dropped.
@@ -205,6 +229,10 @@ impl Alone {
         std::iter::from_fn(move || self.survivor.read(&mut applied, self.end.last.index))
     }
 
+    fn snapshots(&self) -> Option<&Directory> {
+        self.survivor.snapshots.as_deref()
+    }
+
     /// The end of the log, with a raised index.
     ///
     /// # Errors
@@ -217,7 +245,7 @@ impl Alone {
         Ok(SnapshotMeta { last, membership: self.end.membership.clone() })
     }
 
-    /// Makes the log begin after `start`, as after a snapshot. The state machine must be there already, durably.
+    /// Makes the log begin after `start`, as after a snapshot. The state machine or a snapshot must be there already, durably.
     ///
     /// # Errors
     /// Those of the disk. The next start makes up for the write.
@@ -266,11 +294,21 @@ impl<M: StateMachine> Builder<M> {
 
     /// A survivor whose cluster has this `beginning`, and whose recovery is in the term that `next_term` makes of its present term.
     pub(super) fn survivor_in(
-        mut self,
+        self,
         beginning: Beginning,
         if_gap: IfGap,
         next_term: impl FnOnce(Term) -> Term,
     ) -> Result<Survivor, StartError> {
+        Ok(self.survivor_and_machine(beginning, if_gap, next_term)?.0)
+    }
+
+    /// Like [`survivor_in`](Self::survivor_in), and returns the state machine instead of dropping it.
+    fn survivor_and_machine(
+        mut self,
+        beginning: Beginning,
+        if_gap: IfGap,
+        next_term: impl FnOnce(Term) -> Term,
+    ) -> Result<(Survivor, M), StartError> {
         let mut config = self.config()?;
         let surveyor = self.surveyor()?;
         let Builder { mut machine, start, .. } = self;
@@ -311,7 +349,7 @@ impl<M: StateMachine> Builder<M> {
         let term = next_term(status.current_term);
         let write =
             Core::recover_alone(config.clone(), recovered, term, member::recovered(&info, founder, next, beginning))?;
-        Ok(Survivor {
+        let survivor = Survivor {
             storage,
             status,
             write,
@@ -322,7 +360,9 @@ impl<M: StateMachine> Builder<M> {
             skips_to,
             surveyor,
             preparation: None,
-        })
+            finish: None,
+        };
+        Ok((survivor, machine))
     }
 }
 
