@@ -8,16 +8,18 @@ use std::io::{BufRead as _, BufReader, Read};
 use std::path::{Path, PathBuf};
 
 use raft_node::{
-    AppError, BackgroundChecksum, ConcurrentReads, DiskApp, LogIndex, NodeId, OnDisk, Record, Replica, SnapshotWriter,
-    pki,
+    AppError, BackgroundChecksum, BackgroundReads, ConcurrentReads, DiskApp, LogIndex, NodeId, OnDisk, Record, Replica,
+    SnapshotWriter, pki,
 };
 use rusqlite::{Connection, OptionalExtension as _};
 use serde::{Deserialize, Serialize};
 
-/// With `synchronous = FULL` each commit syncs. The table `raft` is for the library's records.
+/// With `synchronous = FULL` each commit syncs. `journal_size_limit` gives back the space that a restore has taken. The
+/// table `raft` is for the library's records.
 const SCHEMA: &str = "
     PRAGMA journal_mode = WAL;
     PRAGMA synchronous = FULL;
+    PRAGMA journal_size_limit = 16777216;
     CREATE TABLE IF NOT EXISTS accounts (id INTEGER PRIMARY KEY, balance INTEGER NOT NULL);
     CREATE TABLE IF NOT EXISTS raft (key INTEGER PRIMARY KEY, record BLOB NOT NULL);";
 
@@ -51,13 +53,6 @@ impl Bank {
 
     pub(crate) fn balance(&self, account: u32) -> rusqlite::Result<i64> {
         balance(&self.0, account)
-    }
-
-    /// A connection that sees the last commit, and no later one.
-    fn view(&self) -> rusqlite::Result<Connection> {
-        let view = Connection::open(self.reader())?;
-        view.execute_batch("BEGIN; SELECT 1 FROM raft LIMIT 1")?; // the first read fixes what it sees
-        Ok(view)
     }
 
     fn credit(&self, account: u32, amount: i64) -> rusqlite::Result<usize> {
@@ -101,7 +96,7 @@ impl DiskApp for Bank {
     fn snapshot(&self) -> Result<SnapshotWriter, AppError> {
         let view = self.view()?;
         Ok(Box::new(move |out| {
-            for account in view.prepare("SELECT * FROM accounts")?.query_map([], |row| row.try_into())? {
+            for account in view.prepare("SELECT * FROM accounts ORDER BY id")?.query_map([], |row| row.try_into())? {
                 let (id, balance): (u32, i64) = account?;
                 writeln!(out, "{id} {balance}")?;
             }
@@ -120,11 +115,17 @@ impl DiskApp for Bank {
     }
 
     fn background_checksum(&self) -> Result<Option<BackgroundChecksum>, AppError> {
-        let view = self.view()?;
-        Ok(Some(Box::new(move || {
-            let all = "SELECT group_concat(id || ' ' || balance ORDER BY id) FROM accounts";
-            Ok(raft_node::checksum(&view.query_row(all, [], |row| row.get::<_, Option<String>>(0))?))
-        })))
+        Ok(Some(raft_node::snapshot_checksum(self.snapshot()?)))
+    }
+}
+
+impl BackgroundReads for Bank {
+    type View = Connection; // it sees the last commit, and no later one
+
+    fn view(&self) -> Result<Connection, AppError> {
+        let view = Connection::open(self.reader())?;
+        view.execute_batch("BEGIN; SELECT 1 FROM raft LIMIT 1")?; // the first read fixes what it sees
+        Ok(view)
     }
 }
 

@@ -151,9 +151,9 @@ pub use raft_core::{LogIndex, NodeId, Role};
 pub use raft_net::{CongestionControl, TlsIdentity, pki};
 pub use raft_node_kv::config;
 pub use raft_node_replica::{
-    Admin, App, AppError, BackgroundChecksum, Call, Change, Changes, ConcurrentReads, DiskApp, Leadership, OnDisk,
-    Queries, Record, Remote, RemoteOptions, Replica, ReplicaBuilder, ReplicaError, Replicated, SnapshotWriter,
-    VerifyError, View, checksum, testing,
+    Admin, App, AppError, BackgroundChecksum, BackgroundReads, Call, Change, Changes, ConcurrentReads, DiskApp,
+    EventError, Leadership, OnDisk, Queries, Record, Remote, RemoteOptions, Replica, ReplicaBuilder,
+    ReplicaError, Replicated, SnapshotWriter, VerifyError, View, checksum, snapshot_checksum, testing,
 };
 // So that this crate is the only one to depend on.
 pub use {bytes, raft_core, raft_net, raft_storage};

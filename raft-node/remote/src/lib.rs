@@ -28,10 +28,13 @@ pub mod format;
 #[doc(hidden)]
 pub mod wire;
 
+#[doc(hidden)]
+pub mod change;
 mod sessions;
 
 mod remote;
 
+pub use change::{Change, EventError};
 pub use error::ReplicaError;
 pub use raft_core::LogIndex;
 pub use raft_net::{TlsIdentity, pki};

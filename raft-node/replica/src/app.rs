@@ -128,6 +128,16 @@ pub trait App: Serialize + DeserializeOwned + Send + Sync + 'static {
         None
     }
 
+    /// What [`advance_time`](Self::advance_time) is about to do at `now`, such as the locks that expire. Readers of the
+    /// changes get these values from [`Change::events`](crate::Change::events).
+    ///
+    /// This is called right before each `advance_time` on a node that records its changes, so it must be cheap. The result
+    /// must depend on the state and `now` alone. It is not stored. A panic stops the node.
+    fn deadline_events(&self, now: Duration) -> Vec<impl Serialize> {
+        let _ = now;
+        Vec::<()>::new()
+    }
+
     /// A checksum of the state, for [`verify`](crate::Replica::verify). With `None`, the default, states are not compared.
     ///
     /// Equal states must have the same checksum in every process and version. [`checksum(self)`](crate::checksum) does that

@@ -184,6 +184,18 @@ impl<A: Replicated> ReplicaBuilder<A> {
         self
     }
 
+    /// Keeps so many bytes of the last [changes](Replica::changes) in memory, from the start and with or without readers. A
+    /// reader can then go on [from its index](Replica::changes_after) at any node, also after restarts. A node that lacks
+    /// changes asks the other members, so set this on all nodes. A remote reader needs it in any case.
+    ///
+    /// A change counts with its command, its reply, its events and 192 bytes more. The newest change is kept whatever its
+    /// size is. Each shard has this limit for itself. With 0, the default, 32 MiB are kept while this node has a reader.
+    pub fn keep_changes(mut self, bytes: usize) -> Self {
+        self.shared.feed.keep(bytes);
+        self.settings.kept_change_bytes = bytes;
+        self
+    }
+
     /// Serves `/metrics`, `/health`, `/livez`, `/readyz` and the status page at this address, as the program does: over
     /// plain HTTP, to anybody. Needs the feature `monitoring`.
     ///
@@ -371,6 +383,9 @@ impl<A: Replicated> ReplicaBuilder<A> {
     /// Opens a stopped node, to continue alone after a majority is lost: see [`Builder::survivor`]. The
     /// [recovery](Survivor::recover_async) gives up a [repair](Replica::start_with_repair) of this node that was under way.
     ///
+    /// The recovery also writes a snapshot with a far higher index, so that a reader of [changes](Replica::changes_after)
+    /// who knows a lost index is told of the gap. If the recovery fails or is interrupted, repeat it before the next start.
+    ///
     /// # Errors
     /// As there.
     pub async fn survivor_async(self) -> Result<Survivor, StartError> {
@@ -378,9 +393,6 @@ impl<A: Replicated> ReplicaBuilder<A> {
     }
 
     /// Like [`survivor_async`](Self::survivor_async), but it blocks the calling thread.
-    ///
-    /// The recovery also writes a snapshot with a far higher index, so that a reader of [changes](Replica::changes_after)
-    /// who knows a lost index is told of the gap. If the recovery fails or is interrupted, repeat it before the next start.
     ///
     /// # Errors
     /// As there.

@@ -100,6 +100,16 @@ pub trait DiskApp: Send + 'static {
         Ok(None)
     }
 
+    /// See [`App::deadline_events`](crate::App::deadline_events). It is called within the transaction, and must change
+    /// nothing.
+    ///
+    /// # Errors
+    /// As for [`apply`](Self::apply).
+    fn deadline_events(&self, now: Duration) -> Result<Vec<impl Serialize>, AppError> {
+        let _ = now;
+        Ok(Vec::<()>::new())
+    }
+
     /// Stores `records`, each in place of the one with its key, and commits the transaction, as one atomic change. It need
     /// not sync: a power failure may undo the newest commits, which the log repeats.
     ///
@@ -172,6 +182,20 @@ pub trait ConcurrentReads: DiskApp {
 
     /// Returns a reader. It is called between two transactions, for the first query after a start or a restore.
     fn reader(&self) -> Self::Reader;
+}
+
+/// An [`App`](crate::App) or a [`DiskApp`] whose whole state can be read while commands go on. Its stream of changes has
+/// [`read_view`](crate::Changes::read_view).
+pub trait BackgroundReads {
+    /// The state at one moment: a cheap copy, or a read transaction.
+    type View;
+
+    /// Fixes the present state. Commands wait while this runs, but go on while the view is read, which must not see them.
+    /// A `DiskApp` is asked between two transactions.
+    ///
+    /// # Errors
+    /// The read fails. The node goes on.
+    fn view(&self) -> Result<Self::View, AppError>;
 }
 
 /// A [`DiskApp`] as the parameter of a [`Replica`](crate::Replica), as in `Replica<OnDisk<Bank>>`.

@@ -18,6 +18,8 @@ use bytes::Bytes;
 pub(crate) use raft_node_remote::format::{COMMAND, decode, decode_reply, encode, encode_reply};
 use serde::Serialize;
 
+use super::disk::{BackgroundChecksum, SnapshotWriter};
+
 pub(super) const STATE: [u8; 4] = *b"\xf5as1";
 const REQUIRE_VERSION: [u8; 4] = *b"\xf5av1";
 const CHECKSUM: [u8; 4] = *b"\xf5ak1";
@@ -84,14 +86,31 @@ pub(super) fn read_version_head(data: &mut dyn Read) -> io::Result<(u32, impl Re
 pub fn checksum(value: &impl Serialize) -> Option<u64> {
     let mut hasher = io::BufWriter::new(Hasher::default());
     rmp_serde::encode::write_named(&mut hasher, value).ok()?;
-    let Hasher { crc, bytes } = hasher.into_inner().ok()?;
-    Some(bytes << 32 | u64::from(crc))
+    Some(hasher.into_inner().ok()?.value())
+}
+
+/// A [background checksum](crate::DiskApp::background_checksum) of the bytes that a [snapshot](crate::DiskApp::snapshot)
+/// writes, so that the application need not go through its state in a second way.
+///
+/// Equal states must then be written as equal bytes: in a fixed order, and without the library's records.
+pub fn snapshot_checksum(write: SnapshotWriter) -> BackgroundChecksum {
+    Box::new(|| {
+        let mut hasher = Hasher::default();
+        write(&mut hasher)?;
+        Ok(Some(hasher.value()))
+    })
 }
 
 #[derive(Default)]
 struct Hasher {
     crc: u32,
     bytes: u64,
+}
+
+impl Hasher {
+    fn value(&self) -> u64 {
+        self.bytes << 32 | u64::from(self.crc)
+    }
 }
 
 impl Write for Hasher {
@@ -109,6 +128,13 @@ impl Write for Hasher {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_checksum_of_a_snapshot_covers_its_bytes_and_fails_with_it() {
+        let of_bytes = snapshot_checksum(Box::new(|out| Ok(out.write_all(b"\x92\x01\x02")?)));
+        assert_eq!(of_bytes().unwrap(), checksum(&[1, 2]));
+        assert!(snapshot_checksum(Box::new(|_| Err("unreadable".into())))().is_err());
+    }
 
     #[test]
     fn the_stored_bytes_stay_as_they_are() {

@@ -35,6 +35,7 @@ mod machine;
 mod members;
 #[cfg(feature = "monitoring")]
 mod observer;
+mod peer_changes;
 mod rights;
 mod sessions;
 mod survey;
@@ -72,17 +73,19 @@ pub mod fuzzing;
 
 pub use app::App;
 pub use builder::ReplicaBuilder;
-pub use changes::{Change, Changes};
-pub use disk::{AppError, BackgroundChecksum, ConcurrentReads, DiskApp, OnDisk, Record, SnapshotWriter};
+pub use changes::Changes;
+pub use disk::{
+    AppError, BackgroundChecksum, BackgroundReads, ConcurrentReads, DiskApp, OnDisk, Record, SnapshotWriter,
+};
 pub use error::ReplicaError;
-pub use format::checksum;
+pub use format::{checksum, snapshot_checksum};
 pub use handle::Replica;
 #[doc(hidden)]
 pub use handle::checksum_request;
 pub use leadership::Leadership;
 pub use raft_core::{LogIndex, NodeId, Role};
 pub use raft_net::{CongestionControl, TlsIdentity, pki};
-pub use raft_node_remote::{Remote, RemoteOptions};
+pub use raft_node_remote::{Change, EventError, Remote, RemoteOptions};
 pub use replicated::Replicated;
 pub use rights::{Admin, Call, Queries};
 pub use verify::VerifyError;

@@ -10,11 +10,11 @@ use raft_core::{ConfigError, Entries, EntryKind, EntryRef, LogIndex, SnapshotMet
 use raft_net::harmless;
 use raft_node_api::sessions::{SessionLimits, Sessions, command_of};
 use raft_node_api::{Cut, Replies, RestoreError, StateMachine};
+use raft_node_remote::change::Item;
 use raft_node_runtime::StartError;
 
 use super::disk::AppError;
 use super::error::caught;
-use super::feed::Item;
 use super::format::{self, Entry};
 use super::long_work::Work;
 use super::marker::Marker;
@@ -32,7 +32,7 @@ pub(crate) struct Machine<A> {
     durable: LogIndex,
     shared: Arc<Shared>,
     marker: Option<Arc<Marker>>,
-    /// The changes of the present batch, if anybody reads them.
+    /// The changes of the present batch, if the feed wants them.
     recorded: Option<Vec<Item>>,
 }
 
@@ -185,12 +185,9 @@ impl<A: Application> Machine<A> {
                 }
                 let app = state.as_mut().ok_or(Failure::Gone)?;
                 let Machine { sessions, progress, shared, recorded, .. } = self;
-                sessions.apply(&entry, replies, |payload| {
-                    let reply = carry_out(app, entry.index, payload, progress, shared)?;
-                    if let Some(recorded) = recorded {
-                        recorded.extend(Item::of(entry.index, progress.time, payload, &reply));
-                    }
-                    Ok(reply)
+                sessions.apply(&entry, replies, |payload| match recorded {
+                    Some(recorded) => carry_out_and_record(app, entry.index, payload, progress, shared, recorded),
+                    None => carry_out(app, entry.index, payload, progress, shared),
                 })?;
                 if is_apart {
                     begin(state)?;
@@ -258,6 +255,34 @@ fn advance_time<A: Application>(app: &mut A, index: LogIndex, time: Option<Durat
     let outcome = caught(|| app.advance_time(time))
         .map_err(|text| Failure::Panic(index, format!("in `advance_time`: {text}")))?;
     outcome.map_err(|error| Failure::of(format!("advance its time at index {index}"), &error))
+}
+
+/// Returns the events, encoded.
+fn deadline_events<A: Application>(app: &A, index: LogIndex, time: Option<Duration>) -> Result<Vec<u8>, Failure> {
+    let Some(time) = time else { return Ok(Vec::new()) };
+    let outcome = caught(|| app.deadline_events(time))
+        .map_err(|text| Failure::Panic(index, format!("in `deadline_events`: {text}")))?;
+    outcome.map_err(|error| Failure::of(format!("tell the events at index {index}"), &error))
+}
+
+/// Like [`carry_out`]. An entry that concerns the application is added to the `recorded` changes.
+fn carry_out_and_record<A: Application>(
+    app: &mut A,
+    index: LogIndex,
+    payload: &[u8],
+    progress: &mut Progress,
+    shared: &Shared,
+    recorded: &mut Vec<Item>,
+) -> Result<Vec<u8>, Failure> {
+    let command = match Entry::of(payload) {
+        Entry::Command => payload.to_vec(),
+        Entry::Tick => Vec::new(),
+        _ => return carry_out(app, index, payload, progress, shared),
+    };
+    let events = deadline_events(app, index, progress.time)?;
+    let reply = carry_out(app, index, payload, progress, shared)?;
+    recorded.push(Item { index, time: progress.time, command, reply: reply.clone(), events });
+    Ok(reply)
 }
 
 /// Returns the reply.
@@ -359,13 +384,16 @@ impl<A: Application> StateMachine for Machine<A> {
         let progress = Progress { applied: meta.last.index, required_version, restored: Some(meta.clone()), time };
         let mut keys = Keys::default();
         let records = if A::IS_ON_DISK { keys.records(&progress, sessions.take_changed()) } else { Vec::new() };
-        A::restore(&self.state, &mut data, &records).map_err(|error| match error.downcast::<io::Error>() {
-            Ok(error) => RestoreError::Data(*error),
-            Err(error) => RestoreError::Machine(Failure::of("restore a snapshot", &error)),
+        // A reader that saw the new state with the old index would get changes that the state contains already.
+        let replaced = || shared.feed.skip_to(meta.last.index);
+        A::restore(&self.state, &mut data, &records, replaced).map_err(|error| {
+            match error.downcast::<io::Error>() {
+                Ok(error) => RestoreError::Data(*error),
+                Err(error) => RestoreError::Machine(Failure::of("restore a snapshot", &error)),
+            }
         })?;
         (self.sessions, self.keys, self.durable, self.progress) = (sessions, keys, progress.applied, progress);
         self.shared.readers.renew();
-        self.shared.feed.skip_to(meta.last.index);
         self.publish_time().map_err(RestoreError::Machine)?;
         self.publish(1);
         Ok(())

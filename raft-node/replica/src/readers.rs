@@ -1,4 +1,4 @@
-//! Runs the queries of a [`ConcurrentReads`] application, beside each other and beside commands.
+//! Runs the queries of a [`ConcurrentReads`] application and the reads of views, beside each other and beside commands.
 
 use std::any::Any;
 use std::sync::Arc;
@@ -34,13 +34,21 @@ impl Readers {
         end: Instant,
         query: impl FnOnce(&D::Reader) -> T + Send + 'static,
     ) -> Result<T, ReplicaError> {
+        self.spawn(end, move |readers| Ok(query(&*readers.reader(&state, end)?))).await
+    }
+
+    /// Like [`run`](Self::run), for any `work` that reads the application's data.
+    pub(super) async fn spawn<T: Send + 'static>(
+        self: Arc<Self>,
+        end: Instant,
+        work: impl FnOnce(&Self) -> Result<T, ReplicaError> + Send + 'static,
+    ) -> Result<T, ReplicaError> {
         let full = |_| ReplicaError::Unavailable(format!("{IN_PROGRESS} queries are in progress on this node"));
         let place = timeout_at(end, self.room.clone().acquire_owned()).await.map_err(full)?;
         let task = tokio::task::spawn_blocking(move || {
             let _place = place;
             let _running = self.running.read();
-            let reader = self.reader(&state, end)?;
-            Ok(query(&reader))
+            work(&self)
         });
         joined(task.await).unwrap_or(Err(ReplicaError::Stopped))
     }
@@ -74,7 +82,7 @@ impl Readers {
     }
 }
 
-/// The result of a task for blocking work, whose panic becomes the caller's. `None` if the runtime ends.
+/// The result of a task, whose panic becomes the caller's. `None` if the runtime ends.
 pub(super) fn joined<T>(outcome: Result<T, tokio::task::JoinError>) -> Option<T> {
     match outcome.map_err(tokio::task::JoinError::try_into_panic) {
         Ok(value) => Some(value),

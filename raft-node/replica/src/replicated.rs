@@ -7,6 +7,7 @@ use std::time::Duration;
 use parking_lot::RwLock;
 use raft_core::LogIndex;
 use raft_node_api::Cut;
+use raft_node_remote::change::encode_events;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
@@ -39,13 +40,21 @@ pub trait Application: Sized + Send + Sync + 'static {
     fn needs_time(command: &Self::Command) -> bool;
     fn advance_time(&mut self, now: Duration) -> Result<(), AppError>;
     fn next_deadline(&self) -> Result<Option<Duration>, AppError>;
+    /// Returns the events encoded.
+    fn deadline_events(&self, now: Duration) -> Result<Vec<u8>, AppError>;
     fn read<T>(&self, query: impl FnOnce(&Self::State) -> T) -> T;
     fn apply(&mut self, index: LogIndex, command: Self::Command) -> Result<Self::Reply, AppError>;
     fn checksum(&self) -> Result<Option<u64>, AppError>;
     fn background_checksum(&self) -> Result<Option<BackgroundChecksum>, AppError>;
     fn snapshot(&self) -> Box<dyn Cut>;
-    /// Replaces the state and the records, durably. Readers see the old state, the new one or none.
-    fn restore(state: &RwLock<Option<Self>>, data: &mut dyn Read, records: &[Record]) -> Result<(), AppError>;
+    /// Replaces the state and the records, durably. Readers see the old state, the new one or none. `replaced` is
+    /// called before a reader can see the new state.
+    fn restore(
+        state: &RwLock<Option<Self>>,
+        data: &mut dyn Read,
+        records: &[Record],
+        replaced: impl FnOnce(),
+    ) -> Result<(), AppError>;
 
     fn begin(&mut self) -> Result<(), AppError> {
         Ok(())
@@ -90,6 +99,10 @@ impl<A: App> Application for A {
         Ok(App::next_deadline(self))
     }
 
+    fn deadline_events(&self, now: Duration) -> Result<Vec<u8>, AppError> {
+        Ok(encode_events(&App::deadline_events(self, now)))
+    }
+
     fn read<T>(&self, query: impl FnOnce(&A) -> T) -> T {
         query(self)
     }
@@ -110,10 +123,18 @@ impl<A: App> Application for A {
         App::snapshot(self)
     }
 
-    fn restore(state: &RwLock<Option<A>>, data: &mut dyn Read, _: &[Record]) -> Result<(), AppError> {
+    fn restore(
+        state: &RwLock<Option<A>>,
+        data: &mut dyn Read,
+        _: &[Record],
+        replaced: impl FnOnce(),
+    ) -> Result<(), AppError> {
         let new = <A as App>::restore(data)?;
-        // Freed after the lock is released.
-        let _old = state.write().replace(new);
+        let mut state = state.write();
+        let _old = state.replace(new);
+        replaced();
+        // The old state is freed after the lock is released.
+        drop(state);
         Ok(())
     }
 }
@@ -143,6 +164,12 @@ impl<D: DiskApp> Application for OnDisk<D> {
         self.app.lock().next_deadline()
     }
 
+    fn deadline_events(&self, now: Duration) -> Result<Vec<u8>, AppError> {
+        let app = self.app.lock();
+        let events = app.deadline_events(now)?;
+        Ok(encode_events(&events))
+    }
+
     fn read<T>(&self, query: impl FnOnce(&D) -> T) -> T {
         query(&self.app.lock())
     }
@@ -163,7 +190,12 @@ impl<D: DiskApp> Application for OnDisk<D> {
         Box::new(DiskCut(self.app.lock().snapshot()))
     }
 
-    fn restore(state: &RwLock<Option<Self>>, data: &mut dyn Read, records: &[Record]) -> Result<(), AppError> {
+    fn restore(
+        state: &RwLock<Option<Self>>,
+        data: &mut dyn Read,
+        records: &[Record],
+        replaced: impl FnOnce(),
+    ) -> Result<(), AppError> {
         let mut state = state.write();
         // Taken out, so that a failure drops it.
         let mut taken = state.take().ok_or("it has failed before")?;
@@ -174,6 +206,7 @@ impl<D: DiskApp> Application for OnDisk<D> {
         // The log is emptied next.
         app.sync()?;
         *state = Some(taken);
+        replaced();
         Ok(())
     }
 

@@ -6,14 +6,14 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use raft_node_api::protocol::{Request, Response};
-use raft_node_cluster::node::GroupService;
+use raft_node_cluster::node::{FutureResponse, GroupService};
 use raft_node_cluster::route::Router;
 use raft_node_runtime::server::{Checker, Taker};
 
 use super::clients::Clients;
 use super::replicated::Application;
 use super::shared::Shared;
-use super::{admission, timekeeper, verify};
+use super::{admission, peer_changes, timekeeper, verify};
 
 pub(super) struct ReplicaService<A> {
     pub(super) router: Arc<Router>,
@@ -34,6 +34,10 @@ impl<A: Application> GroupService for ReplicaService<A> {
 
     fn taker(&self) -> Option<Arc<dyn Taker>> {
         Some(self.clients.clone())
+    }
+
+    fn handle(self: &Arc<Self>, caller: &str, request: &Request) -> Result<Option<FutureResponse>, Response> {
+        Ok(peer_changes::answer(&self.shared, caller, request))
     }
 
     fn rewrite(&self, command: &mut Bytes) -> Result<(), Response> {

@@ -18,17 +18,29 @@ const TIMEOUT: Duration = Duration::from_secs(30);
 pub(super) struct ReplicaSettings<A> {
     pub(super) timeout: Duration,
     pub(super) snapshots: SnapshotPolicy,
+    /// See [`ReplicaBuilder::keep_changes`](crate::ReplicaBuilder::keep_changes).
+    pub(super) kept_change_bytes: usize,
     pub(super) rights: Rights<A>,
 }
 
 impl<A> ReplicaSettings<A> {
     pub(super) fn new() -> Self {
-        ReplicaSettings { timeout: TIMEOUT, snapshots: SnapshotPolicy::default(), rights: Rights::default() }
+        ReplicaSettings {
+            timeout: TIMEOUT,
+            snapshots: SnapshotPolicy::default(),
+            kept_change_bytes: 0,
+            rights: Rights::default(),
+        }
     }
 
     /// The settings of the home group, on a node whose other groups have these settings.
     pub(super) fn of_home<H>(&self) -> ReplicaSettings<H> {
-        ReplicaSettings { timeout: self.timeout, snapshots: self.snapshots.clone(), rights: self.rights.of_home() }
+        ReplicaSettings {
+            timeout: self.timeout,
+            snapshots: self.snapshots.clone(),
+            kept_change_bytes: 0,
+            rights: self.rights.of_home(),
+        }
     }
 
     pub(super) fn service(&self, router: Arc<Router>, shared: Arc<Shared>, state: State<A>) -> Arc<ReplicaService<A>>

@@ -182,6 +182,30 @@ async fn a_cluster_begins_again_from_a_backup_or_from_one_node() {
     }
 }
 
+/// A database replays nothing at a start, so the node itself has none of the earlier changes.
+#[tokio::test]
+async fn a_reader_goes_on_after_a_restart_and_reads_a_view_beside_commands() {
+    let mut cluster = TestCluster::start_with(3, |_| builder().keep_changes(1 << 20)).await.unwrap();
+    let node = cluster.follower().await.unwrap();
+    let (cursor, _) = node.submit_with_index(deposit(1, 1)).await.unwrap();
+    node.submit(deposit(1, 2)).await.unwrap();
+    for id in (1..=3).map(NodeId) {
+        cluster.node(id).unwrap().ready().await.unwrap();
+    }
+    let node = cluster.restart(node.id()).await.unwrap();
+    let mut changes = node.changes_after(cursor);
+    assert_eq!(changes.next().await.unwrap().command.unwrap().amount, 2);
+
+    let (writer, runtime) = (node.clone(), tokio::runtime::Handle::current());
+    let seen = changes.read_view(move |view| {
+        runtime.block_on(writer.submit(deposit(1, 4))).unwrap();
+        runtime.block_on(writer.ready()).unwrap();
+        Bank(view).balance(1).unwrap()
+    });
+    assert_eq!(seen.await, Ok(3));
+    assert_eq!(changes.next().await.unwrap().command.unwrap().amount, 4);
+}
+
 /// The fence of a node that leads, or is about to.
 async fn fence(node: &Node) -> u64 {
     let (tell, mut fences) = tokio::sync::mpsc::unbounded_channel();

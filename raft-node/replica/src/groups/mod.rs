@@ -210,6 +210,7 @@ impl<A: Replicated> Groups<A> {
     fn shared(&self) -> Arc<Shared> {
         let shared = Shared::new(A::VERSION, A::USES_TIME);
         shared.checksums.set_mode(Mode::Replaying);
+        shared.feed.keep(self.0.settings.kept_change_bytes);
         shared.clock.set_offset(self.0.home.shared.clock.offset());
         Arc::new(shared)
     }

@@ -19,6 +19,7 @@ macro_rules! builder_setters {
             join(join: bool);
             force(force: bool);
             timeout(timeout: std::time::Duration);
+            keep_changes(bytes: usize);
             tune(tune: impl FnOnce(&mut $crate::groups::setters::Config) + Send + 'static);
             snapshot_policy(policy: $crate::groups::setters::SnapshotPolicy);
             scrub(bytes_per_second: u64, pause: std::time::Duration);

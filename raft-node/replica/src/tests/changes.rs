@@ -1,6 +1,6 @@
 use std::time::Duration;
 
-use super::{Command, cluster, leave_behind, soon};
+use super::{Command, HOUR, cluster, leave_behind, soon};
 use crate::error::ReplicaError;
 
 #[tokio::test]
@@ -66,4 +66,25 @@ async fn a_reader_that_never_has_to_wait_can_be_cancelled() {
         () = read => panic!("the reader has kept its thread"),
         () = tokio::task::yield_now() => {}
     }
+}
+
+#[tokio::test]
+async fn each_alarm_is_an_event_of_the_change_at_which_it_rings() {
+    let mut cluster = cluster::<true>().await;
+    let follower = cluster.follower().await.unwrap();
+    let mut changes = follower.changes();
+    // The time of the second command is past the first deadline, unless a tick comes first.
+    for (id, after) in [(1, Duration::ZERO), (2, HOUR), (3, HOUR)] {
+        follower.submit(Command::Set { id, after }).await.unwrap();
+    }
+    cluster.advance_time(2 * HOUR).await.unwrap();
+    let mut rung = Vec::new();
+    let last = loop {
+        let change = soon(changes.next()).await.unwrap();
+        rung.extend(change.events::<u64>().unwrap());
+        if rung.len() >= 3 {
+            break change;
+        }
+    };
+    assert_eq!((rung, last.command), (vec![1, 2, 3], None));
 }

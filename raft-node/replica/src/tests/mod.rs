@@ -1,6 +1,7 @@
 //! Tests of the agreed time, the leader's tasks and the stream of changes, and the application that they share.
 
 mod changes;
+mod cursors;
 mod faults;
 mod groups;
 mod leadership;
@@ -18,6 +19,8 @@ use serde::{Deserialize, Serialize};
 use tokio::time::sleep;
 
 use crate::app::App;
+use crate::builder::ReplicaBuilder;
+use crate::disk::{AppError, BackgroundReads};
 use crate::handle::Replica;
 use crate::testing::TestCluster;
 
@@ -65,15 +68,29 @@ impl<const USES_TIME: bool> App for Alarms<USES_TIME> {
     fn next_deadline(&self) -> Option<Duration> {
         self.pending.first().map(|(deadline, _)| *deadline)
     }
+
+    /// The ids of the alarms that ring.
+    fn deadline_events(&self, now: Duration) -> Vec<impl Serialize> {
+        self.pending.iter().take_while(|(deadline, _)| *deadline <= now).map(|(_, id)| *id).collect()
+    }
 }
 
-/// Three nodes that keep no entries behind their snapshots.
+impl<const USES_TIME: bool> BackgroundReads for Alarms<USES_TIME> {
+    type View = Self;
+
+    fn view(&self) -> Result<Self, AppError> {
+        Ok(self.clone())
+    }
+}
+
+/// A node that keeps no entries behind its snapshots.
+fn builder<const USES_TIME: bool>() -> ReplicaBuilder<Alarms<USES_TIME>> {
+    let policy = SnapshotPolicy { keep_entries: 0, lag_bytes: 0, ..SnapshotPolicy::default() };
+    Replica::builder(Alarms::default()).snapshot_policy(policy).timeout(Duration::from_mins(1))
+}
+
 async fn cluster<const USES_TIME: bool>() -> TestCluster<Alarms<USES_TIME>> {
-    let builder = |_| {
-        let policy = SnapshotPolicy { keep_entries: 0, lag_bytes: 0, ..SnapshotPolicy::default() };
-        Replica::builder(Alarms::default()).snapshot_policy(policy).timeout(Duration::from_mins(1))
-    };
-    TestCluster::start_with(3, builder).await.unwrap()
+    TestCluster::start_with(3, |_| builder()).await.unwrap()
 }
 
 fn system_time() -> Duration {

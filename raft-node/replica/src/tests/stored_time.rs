@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::io::Read;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::Duration;
 
 use raft_core::{EntryKind, LogId, LogIndex, Membership, Segment, SnapshotMeta, Term};
@@ -12,7 +13,9 @@ use raft_node_runtime::StartError;
 use super::{Alarms, Command, HOUR};
 use crate::app::App;
 use crate::disk::{AppError, DiskApp, OnDisk, Record, SnapshotWriter};
+use crate::feed::Next;
 use crate::machine::{Failure, Machine};
+use crate::shared::Shared;
 use crate::testing::check_disk_app;
 use crate::{format, stamp};
 
@@ -57,6 +60,10 @@ impl<const USES_TIME: bool> DiskApp for AlarmFile<USES_TIME> {
 
     fn next_deadline(&self) -> Result<Option<Duration>, AppError> {
         Ok(self.alarms.next_deadline())
+    }
+
+    fn deadline_events(&self, now: Duration) -> Result<Vec<impl serde::Serialize>, AppError> {
+        Ok(self.alarms.deadline_events(now))
     }
 
     fn commit(&mut self, records: &[Record]) -> Result<(), AppError> {
@@ -133,6 +140,27 @@ fn an_application_without_the_time_stops_at_it_and_changes_nothing() {
     assert!(says_why(apply_at(&mut without_time(), HOUR).unwrap_err().to_string()));
     assert!(says_why(copy(&mut with_time, &mut without_time()).unwrap_err()));
     assert_eq!(without_time().applied(), LogIndex::ZERO);
+}
+
+#[test]
+fn a_command_carries_the_events_of_its_time_and_recording_them_changes_no_snapshot() {
+    let run = |kept_bytes| {
+        let dir = tempfile::tempdir().unwrap();
+        let mut app = AlarmFile::<true>::open(dir.path()).unwrap();
+        app.alarms.pending.extend([(HOUR, 7), (3 * HOUR, 8)]);
+        let shared = Arc::new(Shared::new(0, true));
+        shared.feed.keep(kept_bytes);
+        let mut machine = Machine::new(Arc::default(), shared.clone());
+        machine.open(OnDisk::new(app, None), None).unwrap();
+        apply_at(&mut machine, 2 * HOUR).unwrap();
+        let mut snapshot = Vec::new();
+        machine.cut().unwrap().unwrap().write_to(&mut snapshot).unwrap();
+        (snapshot, shared.feed.after(LogIndex::ZERO))
+    };
+    let (snapshot, Next::Item(item)) = run(1000) else { panic!("the change is not kept") };
+    let change = item.decode::<Command, Duration>().unwrap();
+    assert_eq!((change.events(), change.command), (Ok(vec![7]), Some(Command::Note(0))));
+    assert_eq!(snapshot, run(0).0);
 }
 
 #[test]
