@@ -152,7 +152,7 @@ pub use raft_net::{CongestionControl, TlsIdentity, pki};
 pub use raft_node_kv::config;
 pub use raft_node_replica::{
     Admin, App, AppError, BackgroundChecksum, BackgroundReads, Call, Change, Changes, ConcurrentReads, DiskApp,
-    EventError, Leadership, OnDisk, Queries, Record, Remote, RemoteOptions, Replica, ReplicaBuilder,
+    EventError, Leadership, OnDisk, Queries, Record, Remote, RemoteChanges, RemoteOptions, Replica, ReplicaBuilder,
     ReplicaError, Replicated, SnapshotWriter, VerifyError, View, checksum, snapshot_checksum, testing,
 };
 // So that this crate is the only one to depend on.

@@ -34,7 +34,10 @@ mod sessions;
 
 mod remote;
 
+mod changes;
+
 pub use change::{Change, EventError};
+pub use changes::RemoteChanges;
 pub use error::ReplicaError;
 pub use raft_core::LogIndex;
 pub use raft_net::{TlsIdentity, pki};

@@ -6,6 +6,7 @@
 //!   done   the `Answer` of the sessions, which holds the reply
 //! read     QUERY | value
 //!   done   index of the state that was read, u64 LE | value
+//! read     WATCH | a poll for changes: see the module `change`
 //! ```
 //!
 //! None of these bytes is stored. The serving node decodes the command, and writes the log entry itself.
@@ -23,6 +24,7 @@ use crate::format;
 const SUBMIT: [u8; 4] = *b"\xf5rs1";
 const OPEN: [u8; 4] = *b"\xf5ro1";
 pub const QUERY: [u8; 4] = *b"\xf5rq1";
+pub const WATCH: [u8; 4] = *b"\xf5rw1";
 /// What all tags begin with.
 const FAMILY: [u8; 2] = *b"\xf5r";
 

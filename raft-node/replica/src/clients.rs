@@ -5,6 +5,7 @@
 //! idle replica has neither a thread nor a task for its clients. The replies go from the state machine straight to the port.
 
 mod reads;
+mod watch;
 mod writes;
 
 use std::sync::Arc;

@@ -85,7 +85,7 @@ pub use handle::checksum_request;
 pub use leadership::Leadership;
 pub use raft_core::{LogIndex, NodeId, Role};
 pub use raft_net::{CongestionControl, TlsIdentity, pki};
-pub use raft_node_remote::{Change, EventError, Remote, RemoteOptions};
+pub use raft_node_remote::{Change, EventError, Remote, RemoteChanges, RemoteOptions};
 pub use replicated::Replicated;
 pub use rights::{Admin, Call, Queries};
 pub use verify::VerifyError;

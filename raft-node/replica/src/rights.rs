@@ -141,7 +141,6 @@ impl<A: Application> Rights<A> {
         }
     }
 
-    #[expect(dead_code)]
     pub(super) fn check_watch(&self, caller: Caller<'_>) -> Result<(), ReplicaError> {
         match &self.typed {
             Some(typed) => typed.check_watch(caller),

@@ -9,7 +9,7 @@ use raft_node_api::{Consistency, RequestError};
 use raft_node_runtime::server::Ticket;
 use tokio::time::{Instant, timeout, timeout_at};
 
-use super::{Clients, refuse};
+use super::{Clients, refuse, watch};
 use crate::replicated::Application;
 
 /// How long queries wait for this node to catch up, and again for its state, before their client is sent to another node.
@@ -22,7 +22,13 @@ impl<A: Application> Clients<A> {
             return;
         }
         match timeout(WAIT_FOR, self.router.raft.read(Bytes::new(), Consistency::Linearizable)).await {
-            Ok(Ok(_)) => self.answer_all(reads).await,
+            Ok(Ok(_)) => {
+                let (polls, queries): (Vec<_>, _) = reads.into_iter().partition(|(_, body)| watch::is_poll(body));
+                for (ticket, body) in polls {
+                    self.runtime.spawn(self.clone().answer_poll(ticket, body));
+                }
+                self.answer_all(queries).await;
+            }
             Ok(Err(busy @ RequestError::Busy { .. })) => {
                 reads.into_iter().for_each(|(ticket, _)| ticket.fail(busy.clone()));
             }

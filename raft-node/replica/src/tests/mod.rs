@@ -1,6 +1,7 @@
 //! Tests of the agreed time, the leader's tasks and the stream of changes, and the application that they share.
 
 mod changes;
+mod consumers;
 mod cursors;
 mod faults;
 mod groups;
