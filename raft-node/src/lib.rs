@@ -174,6 +174,11 @@ pub use raft_node_runtime::{
 #[doc = include_str!("../../docs/replica.md")]
 struct ReplicaPage;
 
+/// Compiles and runs the examples of `docs/clients.md`.
+#[cfg(doctest)]
+#[doc = include_str!("../../docs/clients.md")]
+struct ClientsPage;
+
 /// Compiles and runs the examples of `docs/library.md`.
 #[cfg(doctest)]
 #[doc = include_str!("../../docs/library.md")]
