@@ -416,7 +416,7 @@ impl Server {
         assert!(new.current_term >= old.current_term && new.commit_index >= old.commit_index, "{old:?}, then {new:?}");
         let vote_stands = old.voted_for.is_none() || new.voted_for == old.voted_for;
         assert!(new.current_term > old.current_term || vote_stands, "{old:?}, then {new:?}");
-        assert!(new.current_term <= Term::MAX && new.last_log.index <= LogIndex::MAX.next(), "{new:?}");
+        assert!(new.current_term <= Term::MAX && new.last_log.index <= LogIndex::MAX, "{new:?}");
         assert!(new.applied_index <= self.applied);
         let held = new.durable_index.max(new.log_start.index);
         assert!(self.applied <= new.commit_index.min(held) && new.commit_index <= new.last_log.index);

@@ -47,7 +47,7 @@ impl Raft {
         self.out.events.push(Event::LeaderChanged { term, leader: self.leader });
         // A membership change in progress must not wait for a command.
         if (self.config.no_op_on_election || self.memberships.index() > self.log.commit)
-            && let Some(no_op) = Segment::pack(last.next(), term, EntryKind::NoOp, &[b""])
+            && let Some(no_op) = self.pack_next(EntryKind::NoOp, &[b""])
         {
             self.log.append(no_op);
         }
@@ -91,12 +91,23 @@ impl Raft {
         }
         let first = self.log.last_index().next();
         let term = self.hard_state.current_term;
-        let segment = Segment::pack(first, term, EntryKind::Command, commands).ok_or(ProposeError::BadBatch)?;
+        let segment = self.pack_next(EntryKind::Command, commands).ok_or(ProposeError::BadBatch)?;
         self.stirred = true;
         let last = segment.last_index();
         self.rouse(WakeReason::Request);
         self.log.append(segment);
         Ok(Proposed { term, first, last })
+    }
+
+    /// Packs this leader's next entries. `None` as for [`Segment::pack`], and if they would end beyond
+    /// [`LogIndex::MAX`], where no follower and no disk would take them.
+    #[inline]
+    pub(super) fn pack_next<P: AsRef<[u8]>>(&self, kind: EntryKind, payloads: &[P]) -> Option<Segment> {
+        let last = self.log.last_index();
+        if last + payloads.len() as u64 > LogIndex::MAX {
+            return None;
+        }
+        Segment::pack(last.next(), self.hard_state.current_term, kind, payloads)
     }
 
     /// What a leader does whenever output is taken: goes on with a membership change or a transfer, begins a heartbeat

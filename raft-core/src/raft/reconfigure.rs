@@ -7,7 +7,7 @@
 use crate::raft::Raft;
 use crate::state::{Followers, Leader, Progress, RoleState};
 use crate::types::{
-    ChangeError, Entries, EntryKind, Event, Instant, LogId, LogIndex, Membership, MembershipChange, NodeId, Segment,
+    ChangeError, Entries, EntryKind, Event, Instant, LogId, LogIndex, Membership, MembershipChange, NodeId,
     StepDownReason, Term, WakeReason,
 };
 
@@ -55,6 +55,9 @@ impl Raft {
         let (size, limit) = (next.encode().len(), self.config.max_entry_bytes.min(Membership::MAX_BYTES));
         if size > limit {
             return Err(ChangeError::TooLarge { size, limit });
+        }
+        if self.log.last_index() >= LogIndex::MAX {
+            return Err(ChangeError::NoIndexLeft);
         }
         self.append_membership(next);
         Ok(self.log.last_id())
@@ -104,8 +107,8 @@ impl Raft {
 
     /// As the leader: appends a membership to the log, which is in force from now on.
     fn append_membership(&mut self, membership: Membership) {
-        let (index, term) = (self.log.last_index().next(), self.hard_state.current_term);
-        let Some(segment) = Segment::pack(index, term, EntryKind::Membership, &[membership.encode()]) else { return };
+        let Some(segment) = self.pack_next(EntryKind::Membership, &[membership.encode()]) else { return };
+        let index = segment.first_index();
         self.log.append(segment);
         self.memberships.push(index, membership);
         // The quorum has changed: it may have been reached already.

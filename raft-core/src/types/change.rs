@@ -182,6 +182,9 @@ pub enum ChangeError {
     /// [information](MembershipChange::info), as a learner; then it can be given its vote.
     #[error("node {0} is not a member: add it first")]
     NotIntroduced(NodeId),
+    /// The log has reached [`LogIndex::MAX`]. Only a snapshot from a broken peer takes it that far.
+    #[error("the log has no index left")]
+    NoIndexLeft,
     /// No voter would be left.
     #[error("no voter would be left")]
     NoVoters,

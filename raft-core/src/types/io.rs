@@ -315,8 +315,8 @@ pub enum ProposeError {
         /// The limit, in bytes.
         limit: usize,
     },
-    /// There was no command in the batch, or more than 4 GiB of them.
-    #[error("a batch must hold between one command and 4 GiB")]
+    /// There was no command in the batch, or more than 4 GiB of them, or they would end beyond [`LogIndex::MAX`].
+    #[error("a batch must hold between one command and 4 GiB, and end within the range of indices")]
     BadBatch,
 }
 

@@ -3,9 +3,10 @@
 use bytes::Bytes;
 use raft_core::sim::schedule::Dice;
 use raft_core::{
-    Anomaly, AppendAck, AppendEntries, AppendReject, Entries, EntryKind, Envelope, Event, FetchId, Heartbeat,
-    HeartbeatReply, Input, Instant, LogId, LogIndex, Message, NodeId, ReadIndex, ReadIndexReply, Segment, Status, Term,
-    TimeoutNow, VoteReply, VoteRequest, WriteSeq,
+    Anomaly, AppendAck, AppendEntries, AppendReject, ChangeError, Config, Entries, EntryKind, Envelope, Event, FetchId,
+    Heartbeat, HeartbeatReply, Input, Instant, LogId, LogIndex, Membership, MembershipChange, Message, NodeId,
+    ProposeError, Raft, ReadIndex, ReadIndexReply, Recovered, Segment, Status, Term, TimeoutNow, VoteReply,
+    VoteRequest, WriteSeq,
 };
 
 use crate::hand::{Server, append, appends, ask_vote, entries, id, vote};
@@ -389,4 +390,29 @@ fn arbitrary_input_never_panics_and_never_breaks_a_promise() {
         assert!(steps, "applied out of order: {:?}", server.applied);
     }
     assert!(led > 1000, "the fuzzer hardly ever gets a leader: {led} steps");
+}
+
+/// A snapshot from a broken peer can take a log that far.
+#[test]
+fn a_leader_appends_nothing_beyond_the_last_index() {
+    let leading_at = |index: LogIndex| {
+        let fresh = Recovered::fresh(Membership::of_voters([NodeId(1)]));
+        let recovered = Recovered { log_start: id(0, index.0), last_index: index, applied: index, ..fresh };
+        let mut raft = Raft::new(Config::new(NodeId(1), 0), recovered, Instant(0)).unwrap();
+        let now = raft.deadline();
+        raft.step(now, Input::Wake);
+        while let Some(write) = raft.take_output().write {
+            raft.step(now, Input::Persisted(write.seq));
+        }
+        assert!(raft.is_leader());
+        raft
+    };
+    assert_eq!(leading_at(LogIndex::MAX).last_index(), LogIndex::MAX, "no index is left for its no-op");
+
+    let mut raft = leading_at(LogIndex::MAX.prev().prev());
+    assert_eq!(raft.propose(Instant(0), &["a", "b"]), Err(ProposeError::BadBatch));
+    assert_eq!(raft.propose(Instant(0), &["a"]).unwrap().last, LogIndex::MAX);
+    let mut change = MembershipChange::new();
+    change.info.push((NodeId(1), Bytes::from_static(b"moved")));
+    assert_eq!(raft.change_membership(Instant(0), &change), Err(ChangeError::NoIndexLeft));
 }
