@@ -156,6 +156,21 @@ impl Backend {
         self.walk_stored(DATA, (start, end), newest(past, newest(self.active.range(start, end), older)), visit)
     }
 
+    /// [Walks](walk) the user's present keys from `start` on, and puts no block into RocksDB's cache. A walk through the
+    /// whole store would push out the blocks that clients need, and fill the cache of a node that nobody reads.
+    pub(crate) fn walk_keys_uncached<B>(
+        &self,
+        start: &[u8],
+        visit: impl FnMut(&[u8], &[u8]) -> Visited<B>,
+    ) -> Result<Option<B>, KvError> {
+        let mut options = ReadOptions::default();
+        options.fill_cache(false);
+        options.set_iterate_upper_bound(stored_end(self.space, DATA, None));
+        let mut stored = self.db.raw_iterator_opt(options);
+        stored.seek(self.stored_key(DATA, start));
+        self.walk_keys_with((start, None), &mut stored, visit)
+    }
+
     /// [Walks](walk) the user's present keys. `stored` has the same bounds.
     pub(super) fn walk_keys_with<B>(
         &self,

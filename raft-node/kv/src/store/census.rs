@@ -25,7 +25,7 @@ impl KvStore {
         let began = Instant::now();
         let mut keys = 0;
         let mut bytes = 0;
-        let next = self.backend.walk_keys((start, None), &[], |key, stored| {
+        let next = self.backend.walk_keys_uncached(start, |key, stored| {
             if keys >= STEP_KEYS || bytes >= STEP_BYTES {
                 return Ok(Break(Bytes::copy_from_slice(key)));
             }
@@ -34,5 +34,26 @@ impl KvStore {
             Ok(Continue(()))
         })?;
         Ok(Step { keys, next, took: began.elapsed() })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::store::testing::open;
+
+    #[test]
+    fn a_count_leaves_the_block_cache_alone() {
+        let dir = tempfile::tempdir().unwrap();
+        let mut store = open(dir.path());
+        for key in 0..200u32 {
+            store.backend.put(&key.to_be_bytes(), 1, &[7; 1000]);
+        }
+        store.flush().unwrap();
+        let cached = |store: &super::KvStore| {
+            store.backend.db().property_int_value("rocksdb.block-cache-usage").unwrap().unwrap()
+        };
+        let before = cached(&store);
+        assert_eq!(store.count_from(b"").unwrap().keys, 200);
+        assert!(cached(&store) < before + 50_000);
     }
 }
