@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, OnceLock};
 
-use super::key::Key;
+use super::key::{Head, Key};
 
 /// Size of a block, in bytes. A larger entry has a block to itself.
 const BLOCK: usize = 64 << 10;
@@ -49,8 +49,9 @@ struct Position {
 /// Invariant: `order`, once it is there, holds all entries. No full block is empty.
 #[derive(Debug, Default)]
 pub(crate) struct List {
-    /// These blocks never change, so that other threads can [share](Self::share) them.
-    full: Arc<Vec<Arc<Block>>>,
+    /// These blocks never change, so that other threads can [share](Self::share) them. Beside each is the head of its
+    /// last key, so that a search need not visit the block.
+    full: Arc<Vec<(Head, Arc<Block>)>>,
     /// The block behind them, to which entries are added.
     open: Block,
     bytes: usize,
@@ -75,7 +76,7 @@ impl List {
 
     /// Adds a key of less than 64 KiB that the list does not have. Its value comes in parts.
     pub(crate) fn append(&mut self, key: &[u8], value: &[&[u8]]) {
-        let last = self.open.last_key().or_else(|| self.full.last()?.last_key());
+        let last = self.open.last_key().or_else(|| self.full.last()?.1.last_key());
         self.is_unsorted |= last.is_some_and(|last| last > key);
         let value_length: usize = value.iter().map(|part| part.len()).sum();
         let size = key.len() + value_length;
@@ -110,11 +111,12 @@ impl List {
             block.bytes.shrink_to_fit();
         }
         block.entries.shrink_to_fit();
-        Arc::make_mut(&mut self.full).push(Arc::new(block));
+        let head = Head::of(block.last_key().unwrap_or_default());
+        Arc::make_mut(&mut self.full).push((head, Arc::new(block)));
     }
 
     fn block(&self, number: usize) -> &Block {
-        self.full.get(number).map_or(&self.open, Arc::as_ref)
+        self.full.get(number).map_or(&self.open, |(_, block)| block)
     }
 
     fn item(&self, position: Position) -> (&[u8], &[u8]) {
@@ -138,7 +140,10 @@ impl List {
 
     /// Where the keys from `start` on begin in a sorted list. That may be the end of the open block.
     fn search(&self, start: &[u8]) -> Position {
-        let number = self.full.partition_point(|block| block.last_key() < Some(start));
+        let head = Head::of(start);
+        let number = self
+            .full
+            .partition_point(|(last, block)| last.cmp(&head).then_with(|| block.last_key().cmp(&Some(start))).is_lt());
         let block = self.block(number);
         let entry = block.entries.partition_point(|entry| block.item(*entry).0 < start);
         Position { block: number as u32, entry: entry as u32 }
