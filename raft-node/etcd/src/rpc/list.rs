@@ -12,13 +12,12 @@ use tonic::Code;
 
 use super::format::{Format, Response, put_prefix};
 use super::reply::{Reply, Unsent, forced};
+use super::spare::{PIECE_BYTES, SPARE};
 use crate::api::Client;
 use crate::base::budget::Charge;
 use crate::base::convert;
 use crate::base::errors::Status;
 
-/// Size of a piece, unless a key needs more. An allocator would ask the kernel anew for each much larger one.
-const PIECE_BYTES: usize = 64 << 10;
 /// Pieces after which a client that reads quickly lets other calls run.
 const PIECES_AT_ONCE: usize = 4;
 /// Memory of the keys up to which a list in JSON is one document with a known length.
@@ -63,10 +62,10 @@ impl Encoded {
     /// A piece that takes so many bytes without growing.
     fn piece_for(&mut self, bytes: usize) -> &mut Vec<u8> {
         if self.pieces.last().is_none_or(|last| last.len() + bytes > PIECE_BYTES) {
-            if let Some(last) = self.pieces.last_mut() {
+            if let Some(last) = self.pieces.last_mut().filter(|last| last.len() < PIECE_BYTES - PIECE_BYTES / 4) {
                 last.shrink_to_fit();
             }
-            self.pieces.push(Vec::with_capacity(bytes.max(PIECE_BYTES)));
+            self.pieces.push(SPARE.take(bytes));
         }
         let last = self.pieces.len() - 1;
         &mut self.pieces[last]
@@ -103,7 +102,10 @@ impl Reply for List {
         let is_one_frame = is_short && matches!(&pieces[..], [only] if only.len() <= PIECE_BYTES);
         let pieces = Pieces::new(format, &response, pieces);
         if is_one_frame {
-            return Ok(format.success(forced(&client.buffered, pieces.collect::<Vec<_>>().concat())));
+            let parts: Vec<_> = pieces.collect();
+            let frame = parts.concat();
+            parts.into_iter().for_each(|part| SPARE.give_back(part));
+            return Ok(format.success(forced(&client.buffered, frame)));
         }
         let budget = client.buffered.clone();
         let frames = stream::iter(pieces.enumerate()).then(move |(number, piece)| {

@@ -8,6 +8,7 @@ use raft_node_kv::service::{Error, Memory, Size};
 use tonic::Code;
 
 use super::format::{Format, Message, PREFIX, Response};
+use super::spare::SPARE;
 use crate::api::{Client, SMALL_BYTES};
 use crate::base::blocking;
 use crate::base::blocking::LARGE_BYTES;
@@ -126,6 +127,12 @@ struct Charged(Vec<u8>, #[expect(dead_code, reason = "it is dropped")] Charge);
 impl AsRef<[u8]> for Charged {
     fn as_ref(&self) -> &[u8] {
         &self.0
+    }
+}
+
+impl Drop for Charged {
+    fn drop(&mut self) {
+        SPARE.give_back(std::mem::take(&mut self.0));
     }
 }
 
