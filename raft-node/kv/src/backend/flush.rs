@@ -41,7 +41,7 @@ impl Backend {
     /// Begins to write out the active buffer as the state after the entry `applied`, together with the `sessions` that
     /// have changed. No other flush may be under way.
     pub(crate) fn begin_flush(&mut self, applied: LogId, sessions: Vec<(u64, Option<Vec<u8>>)>) {
-        self.views.outdate();
+        self.views.begin_flush();
         self.ahead = 0.0;
         self.active.set_sessions(sessions);
         let next = self.active.next();
@@ -62,6 +62,7 @@ impl Backend {
     }
 
     fn flush_done(&mut self) {
+        self.views.leave_flushed(self.flushing.as_ref().map_or(0, |buffer| buffer.bytes()));
         self.flusher.forget(self.flushing.take());
         self.recent.expire();
         self.flushed = self.flushing_to;

@@ -8,6 +8,7 @@ mod gaps;
 mod lookup;
 mod record;
 mod restore;
+mod retention;
 pub(super) mod snapshot;
 mod source;
 mod staging;

@@ -27,6 +27,7 @@ impl Backend {
         files.ingest_anywhere(&self.db).map_err(|error| error.of_store(&self.dir, "restoring"))?;
         self.switch(space, meta)?;
         // From here on the new state counts, and nothing of the old one must be written any more.
+        self.views.leave_active(self.active.bytes());
         self.active = Buffer::default();
         self.note_buffered();
         self.recent.expire();

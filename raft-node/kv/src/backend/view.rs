@@ -17,6 +17,7 @@ use raft_core::GroupId;
 use rocksdb::{DB, DBRawIterator};
 use self_cell::self_cell;
 
+use super::retention::{Retention, Share};
 use super::values::{Fetched, fetch};
 use super::walk::{Cursor, iterator_before, stored_end, walk_merged};
 use super::{Backend, Bounds, Place, Reach, Replaced, Source, Tag, Visited, stored_key};
@@ -41,17 +42,36 @@ pub(super) struct Views {
     /// Each view has a clone. Nothing is ever sent.
     alive: Option<Sender<()>>,
     ended: Receiver<()>,
+    /// For the active buffer, and for the one that was flushed last.
+    active: Arc<Retention>,
+    flushing: Arc<Retention>,
 }
 
 impl Views {
     pub(super) fn new() -> Self {
         let (alive, ended) = channel();
-        Views { signals: Arc::default(), alive: Some(alive), ended }
+        Views { signals: Arc::default(), alive: Some(alive), ended, active: Arc::default(), flushing: Arc::default() }
     }
 
     /// Must be called before the database gets anything that the present views do not have.
     pub(super) fn outdate(&self) {
         self.signals.epoch.fetch_add(1, SeqCst);
+    }
+
+    /// The active buffer is about to be flushed, and a new one takes its place.
+    pub(super) fn begin_flush(&mut self) {
+        self.outdate();
+        self.flushing = std::mem::take(&mut self.active);
+    }
+
+    /// The store lets go of the buffer that it has flushed, which has so many bytes.
+    pub(super) fn leave_flushed(&mut self, bytes: usize) {
+        std::mem::take(&mut self.flushing).leave_to_views(bytes);
+    }
+
+    /// The same for an active buffer that is never flushed.
+    pub(super) fn leave_active(&mut self, bytes: usize) {
+        std::mem::take(&mut self.active).leave_to_views(bytes);
     }
 }
 
@@ -86,6 +106,7 @@ pub(crate) struct View {
     keys_end: Vec<u8>,
     space: GroupId,
     flushing: Option<Arc<Buffer>>,
+    share_of_flushing: Option<Share>,
     monitor: KvMonitor,
     signals: Arc<Signals>,
     epoch: u64,
@@ -103,12 +124,13 @@ pub(crate) struct Excerpt {
     /// These two share their memory with the buffer.
     changes: List,
     values: List,
+    share: Option<Share>,
 }
 
 impl Excerpt {
-    /// The memory of its copies, without what it shares with the buffer.
-    pub(crate) fn copied_bytes(&self) -> usize {
-        self.keys.bytes() + self.index.bytes()
+    /// The memory of its copies, and that of the buffer if this excerpt [has to count it](Share::bytes).
+    pub(crate) fn bytes(&self) -> usize {
+        self.keys.bytes() + self.index.bytes() + self.share.as_ref().map_or(0, Share::bytes)
     }
 }
 
@@ -126,6 +148,7 @@ impl Backend {
             keys_end,
             space: self.space,
             flushing: self.flushing.clone(),
+            share_of_flushing: self.flushing.as_ref().map(|_| self.views.flushing.share()),
             monitor: self.monitor.clone(),
             signals: self.views.signals.clone(),
             epoch: self.views.signals.epoch.load(SeqCst),
@@ -161,6 +184,9 @@ impl Backend {
         }
         if excerpt.index.bytes() > 0 {
             excerpt.changes = list(Tag::Change).map(List::share).unwrap_or_default();
+        }
+        if excerpt.values.bytes() + excerpt.changes.bytes() > 0 {
+            excerpt.share = Some(self.views.active.share());
         }
         excerpt
     }
@@ -204,6 +230,11 @@ impl View {
     /// read.
     pub(crate) fn with<'a>(&'a self, excerpt: &'a Excerpt) -> Layers<'a> {
         Layers { view: self, excerpt }
+    }
+
+    /// The memory of the buffer that was being flushed, if this view [has to count it](Share::bytes).
+    pub(crate) fn bytes(&self) -> usize {
+        self.share_of_flushing.as_ref().map_or(0, Share::bytes)
     }
 
     /// Whether the store is being closed, and waits for the reader to drop this view.

@@ -80,8 +80,9 @@ impl From<KvError> for Halt {
 /// A transaction that cannot write, with a view of the store at one revision. A store that is being closed waits until
 /// this is dropped.
 pub(crate) trait LongRead: Send {
-    /// The memory of the records that were copied for the view.
-    fn copied_bytes(&self) -> usize;
+    /// The memory of the records that were copied for the view. It grows while the read goes on: a buffer that only views
+    /// still keep counts for one of them.
+    fn view_bytes(&self) -> usize;
 
     /// The compaction mark when the view was made.
     fn compacted(&self) -> i64;

@@ -17,7 +17,8 @@ pub trait Memory: Send + 'static {
     /// Counts until it is dropped.
     type Charge;
 
-    /// Counts the bytes that were copied for the view of a long read. An error ends the read before it begins.
+    /// Counts the bytes that the view of a long read keeps in memory. If these grow, the charge is dropped and made anew.
+    /// An error ends the read.
     fn charge_view(&self, bytes: usize) -> Result<Self::Charge, Self::Error>;
 
     /// Is called before the read grows to this size, and from time to time meanwhile. An error ends the read.
@@ -186,11 +187,21 @@ fn read_in_turn<T, M: Memory>(
     memory: &mut M,
     is_cancelled: impl Fn() -> bool,
 ) -> Result<Option<T>, M::Error> {
-    let _charge = memory.charge_view(view.copied_bytes())?;
+    let mut view_bytes = view.view_bytes();
+    let mut charge = Some(memory.charge_view(view_bytes)?);
+    let mut count = |size| {
+        let bytes = view.view_bytes();
+        if bytes != view_bytes {
+            view_bytes = bytes;
+            drop(charge.take());
+            charge = Some(memory.charge_view(bytes)?);
+        }
+        memory.reserve(size)
+    };
     let mut refusal = None;
     let mut is_covered = true;
     let outcome = read(&*view, &mut |size, work| {
-        refusal = memory.reserve(size).err();
+        refusal = count(size).err();
         is_covered = turn.covers(work);
         refusal.is_none() && is_covered && !is_cancelled()
     });
@@ -230,5 +241,66 @@ fn error_of(halt: Halt) -> Error {
             Error::Stopped
         }
         Halt::Abandoned => Error::Stopped,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::cell::Cell;
+
+    use super::*;
+    use crate::base::readers::Readers;
+
+    /// Its view keeps 100 bytes more at each of its five steps.
+    struct Growing(Cell<usize>);
+
+    impl LongRead for Growing {
+        fn view_bytes(&self) -> usize {
+            self.0.get()
+        }
+
+        fn compacted(&self) -> i64 {
+            0
+        }
+
+        fn txn(&self, _: Allow<'_>) -> Result<TxnReply, Halt> {
+            Err(Halt::Abandoned)
+        }
+
+        fn range(&self, _: &mut dyn Sink, allow: Allow<'_>) -> Result<RangeReply, Halt> {
+            for _ in 0..5 {
+                self.0.set(self.0.get() + 100);
+                if !allow(Size::default(), 0) {
+                    return Err(Halt::Abandoned);
+                }
+            }
+            Ok(RangeReply::default())
+        }
+    }
+
+    /// Takes a view of up to so many bytes.
+    struct Limited(usize);
+
+    impl Memory for Limited {
+        type Error = Error;
+        type Charge = ();
+
+        fn charge_view(&self, bytes: usize) -> Result<(), Error> {
+            if bytes <= self.0 { Ok(()) } else { Err(Error::Busy) }
+        }
+
+        fn reserve(&mut self, _: Size) -> Result<(), Error> {
+            Ok(())
+        }
+    }
+
+    #[tokio::test]
+    async fn a_read_ends_when_its_view_outgrows_the_memory() {
+        let mut turn = Readers::default().turn(Weight::Light).await;
+        for (limit, refusal) in [(500, None), (499, Some(Error::Busy))] {
+            let view = Box::new(Growing(Cell::new(0)));
+            let outcome = read_in_turn(view, read_range::<Checksum>, &mut turn, &mut Limited(limit), || false);
+            assert_eq!(outcome.err(), refusal);
+        }
     }
 }

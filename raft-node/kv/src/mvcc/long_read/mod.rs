@@ -169,8 +169,8 @@ impl Prepared {
 }
 
 impl LongRead for Prepared {
-    fn copied_bytes(&self) -> usize {
-        self.excerpt.copied_bytes()
+    fn view_bytes(&self) -> usize {
+        self.excerpt.bytes() + self.view.bytes()
     }
 
     fn compacted(&self) -> i64 {

@@ -175,11 +175,30 @@ fn a_read_reports_its_work_also_if_its_reply_stays_small() {
 #[test]
 fn a_view_reports_the_buffered_records_that_it_has_copied() {
     let mut node = filled();
-    let copied = |node: &mut Node, keys| node.hand_over(&Txn::of(Op::Range(Range::of(keys)))).unwrap().copied_bytes();
+    let copied = |node: &mut Node, keys| node.hand_over(&Txn::of(Op::Range(Range::of(keys)))).unwrap().view_bytes();
     let one = copied(&mut node, KeyRange::one(numbered(b'k', 0)));
     assert!(one > 0 && copied(&mut node, KeyRange::ALL) >= usize::from(KEYS) * one);
     node.store.flush().unwrap();
     assert_eq!(copied(&mut node, KeyRange::ALL), 0);
+}
+
+#[test]
+fn a_buffer_that_only_views_keep_counts_for_one_of_them() {
+    for is_restored in [false, true] {
+        let mut node = filled();
+        let buffer: usize = node.store.backend.buffer_sizes().sum();
+        let [first, second] = [(); 2].map(|()| node.hand_over(&Txn::of(Op::Range(everything()))).unwrap());
+        let copied = first.view_bytes();
+        if is_restored {
+            node.restore(&Node::with_history().snapshot());
+        } else {
+            node.store.flush().unwrap();
+        }
+        assert!(first.view_bytes() >= copied + buffer);
+        assert_eq!(second.view_bytes(), copied);
+        drop(first);
+        assert!(second.view_bytes() >= copied + buffer);
+    }
 }
 
 #[test]
