@@ -96,8 +96,10 @@ async fn counts_and_long_reading_transactions_over_many_keys_get_the_replies_of_
 #[tokio::test]
 async fn long_reads_beside_writes_flushes_compactions_and_a_restore_get_the_replies_of_etcd() {
     const KEYS: usize = 600;
-    // With few appends in flight, a frozen follower soon lacks entries that the leader has compacted.
-    const SETTINGS: &str = "max_inflight_appends = 4\n[storage]\nwrite_buffer_bytes = 1048576\n\
+    // With few appends in flight, a frozen follower soon lacks entries that the leader has compacted. The cache takes
+    // only a part of the values.
+    const SETTINGS: &str = "max_inflight_appends = 4\n\
+        [storage]\nwrite_buffer_bytes = 1048576\nvalue_cache_bytes = 150000\n\
         [snapshot]\nentries = 10\nkeep_entries = 0\nlag_bytes = 0\n";
     let seed = seed();
     let (oracle, nodes) = (Oracle::start(), Nodes::start_with(3, &format!("{STEADY}{SETTINGS}")).await);

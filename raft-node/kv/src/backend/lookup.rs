@@ -107,6 +107,7 @@ impl Backend {
                 let value = stored.as_deref().map(|stored| self.split(stored)).transpose()?;
                 if is_read {
                     self.recent.remember(key, value);
+                    self.fit_value_cache();
                 }
                 Ok(Some(found(value)))
             }

@@ -3,6 +3,7 @@
 //!
 //! It stores the user's keys, the keys under a [`Tag`] and the bytes of sessions. It decodes no command.
 
+mod fetch;
 mod flush;
 mod gaps;
 mod lookup;
@@ -42,6 +43,7 @@ use crate::base::identity::KvIdentity;
 use crate::base::monitor::KvMonitor;
 use crate::buffer::Buffer;
 use crate::buffer::recent::Recent;
+use crate::buffer::value_cache::ValueCache;
 use crate::db::backpressure::Throttle;
 use crate::db::collector::{Collector, Usage};
 use crate::db::flush::Flusher;
@@ -75,8 +77,8 @@ pub(super) struct Backend {
     /// Is dropped after `flusher`, which could not flush without it.
     collector: Collector,
     recent: Recent,
-    /// Separate values by their changes. These never change, so a flush does not empty it.
-    recent_values: Recent,
+    /// Has the memory that the other two caches leave: see [`fit_value_cache`](Self::fit_value_cache).
+    value_cache: Arc<ValueCache>,
     /// The present records of keys that were put with a separate value, which their next put has to look up. Each change
     /// updates it, so a flush does not empty it.
     written_records: Recent,
@@ -120,7 +122,7 @@ impl Backend {
             flusher,
             collector,
             recent: Recent::new(options.value_cache_bytes),
-            recent_values: Recent::new(options.value_cache_bytes),
+            value_cache: Arc::default(),
             written_records: Recent::new(options.value_cache_bytes.saturating_mul(4)),
             cut_is_wanted: false,
             replay_bytes: 0,
@@ -132,6 +134,7 @@ impl Backend {
         (backend.space, backend.restored) = backend.read_space()?;
         let applied = backend.read_applied()?;
         backend.flushed = applied.index;
+        backend.fit_value_cache();
         Ok((backend, applied))
     }
 

@@ -1,5 +1,7 @@
 //! Replacing the state by a snapshot, and clearing away the spaces that do not count.
 
+use std::sync::Arc;
+
 use raft_core::{GroupId, LogId, LogIndex, Membership, SnapshotMeta, Term};
 use rocksdb::{DB, WriteBatch};
 
@@ -31,8 +33,11 @@ impl Backend {
         self.active = Buffer::default();
         self.note_buffered();
         self.recent.expire();
-        self.recent_values.expire();
         self.written_records.expire();
+        // Views of the old state keep the old cache, which stays empty.
+        self.value_cache.set_limit(0);
+        self.value_cache = Arc::default();
+        self.fit_value_cache();
         self.replay_bytes = 0;
         self.cut_is_wanted = false;
         self.space = space;

@@ -1,13 +1,18 @@
 //! What a read of a range needs. The [`Backend`] has it, and so has a [view](super::View) on another thread.
 
-use super::values::Fetched;
-use super::{Backend, Bounds, KnownGaps, Place, Reach, Record, Replaced, Tag, Visited};
+use super::fetch::Fetched;
+use super::values::cache_if_short;
+use super::{Backend, Bounds, KnownGaps, Place, Reach, Record, Replaced, Tag, Value, Visited};
 use crate::base::error::KvError;
 use crate::base::monitor::KvMonitor;
+use crate::buffer::value_cache::{LONGEST_CACHED, ValueCache};
+use crate::commands::ChangeId;
 
 /// The keys and their history at one point in time. The visitor of a walk must not read from the source.
 pub(crate) trait Source {
     fn monitor(&self) -> &KvMonitor;
+
+    fn value_cache(&self) -> &ValueCache;
 
     /// A copy of a key's newest record.
     fn stored(&self, key: &[u8]) -> Result<Option<Vec<u8>>, KvError>;
@@ -17,6 +22,23 @@ pub(crate) trait Source {
 
     /// The values at these places, in their order.
     fn values(&self, places: &[Place]) -> Result<Vec<Fetched<'_>>, KvError>;
+
+    /// The record that a change has put, if that was stored with a separate value. A long value comes inside the record.
+    /// A short one is left in the cache, for [`values`](Self::values).
+    fn record_put_by(&self, id: ChangeId) -> Result<Option<Vec<u8>>, KvError> {
+        let without_short_value = |stored: &[u8]| {
+            let record = self.record(stored)?;
+            let value = Value::Separate { number: id.number, length: record.value_len() as u32 };
+            let (first, numbers, _) = Record { value, ..record }.to_parts();
+            Ok((record.value_len() <= LONGEST_CACHED).then(|| [&first.to_be_bytes(), &numbers[..]].concat()))
+        };
+        if let Some(stored) = self.value_cache().get(id) {
+            return without_short_value(&stored);
+        }
+        let Some(stored) = self.tagged(Tag::Value, &id.encode())? else { return Ok(None) };
+        cache_if_short(self.value_cache(), id, &stored);
+        Ok(Some(without_short_value(&stored)?.unwrap_or(stored)))
+    }
 
     /// See [`Backend::walk_keys`].
     fn walk_keys<B>(
@@ -56,6 +78,10 @@ pub(crate) trait Source {
 impl Source for Backend {
     fn monitor(&self) -> &KvMonitor {
         &self.monitor
+    }
+
+    fn value_cache(&self) -> &ValueCache {
+        &self.value_cache
     }
 
     fn stored(&self, key: &[u8]) -> Result<Option<Vec<u8>>, KvError> {

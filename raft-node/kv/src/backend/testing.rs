@@ -25,6 +25,10 @@ impl Backend {
         self.recent.get(key).is_some()
     }
 
+    pub(crate) fn cached_values(&self) -> usize {
+        self.value_cache.entries()
+    }
+
     pub(crate) fn is_flush_urgent(&self) -> bool {
         self.flusher.is_urgent()
     }

@@ -1,20 +1,19 @@
 //! [Separate](Value::Separate) values. Each is written once, as a whole record under the change that has put it.
 
 use bytes::Bytes;
-use raft_core::GroupId;
-use rocksdb::{DB, DBPinnableSlice, DEFAULT_COLUMN_FAMILY_NAME, ReadOptions};
 
-use super::{Backend, Reach, Record, Tag, Value, stored_key};
+use super::fetch::{Fetched, StoredValues};
+use super::{Backend, Reach, Record, Tag, Value};
 use crate::base::error::KvError;
-use crate::base::monitor::KvMonitor;
+use crate::buffer::value_cache::{LONGEST_CACHED, ValueCache};
 use crate::commands::{ChangeId, KeyValue};
 
-const MISSING: &str = "a value is missing in its history";
+pub(super) const MISSING: &str = "a value is missing in its history";
 
 /// Where a separate value is.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Place {
-    id: ChangeId,
+    pub(super) id: ChangeId,
     pub(crate) length: u32,
 }
 
@@ -25,90 +24,9 @@ impl Place {
     }
 }
 
-/// A value that was read, where it has been found.
-pub(crate) struct Fetched<'a> {
-    /// Ends with the value.
-    holder: Holder<'a>,
-    length: usize,
-}
-
-enum Holder<'a> {
-    Buffer(&'a [u8]),
-    Database(DBPinnableSlice<'a>),
-    Copy(Bytes),
-}
-
-impl Holder<'_> {
-    fn bytes(&self) -> &[u8] {
-        match self {
-            Holder::Buffer(bytes) => bytes,
-            Holder::Database(bytes) => bytes,
-            Holder::Copy(bytes) => bytes,
-        }
-    }
-}
-
-impl Fetched<'_> {
-    pub(crate) fn bytes(&self) -> &[u8] {
-        let all = self.holder.bytes();
-        &all[all.len() - self.length..]
-    }
-
-    pub(crate) fn into_bytes(self) -> Bytes {
-        match self.holder {
-            Holder::Copy(bytes) if bytes.len() == self.length => bytes,
-            _ => Bytes::copy_from_slice(self.bytes()),
-        }
-    }
-}
-
-/// Reads the values at these places. `buffered` finds the record under a key in the buffers, and the database is asked
-/// for all others at once. `missing` is the last resort.
-pub(super) fn fetch<'a>(
-    db: &'a DB,
-    space: GroupId,
-    monitor: &KvMonitor,
-    places: &[Place],
-    buffered: impl Fn(&[u8]) -> Option<&'a [u8]>,
-    missing: impl Fn(&[u8]) -> Result<Option<Vec<u8>>, KvError>,
-) -> Result<Vec<Fetched<'a>>, KvError> {
-    let mut keys = Vec::with_capacity(places.len());
-    let mut in_buffers = Vec::with_capacity(places.len());
-    for place in places.iter().filter(|place| place.length > 0) {
-        let id = place.id.encode();
-        let found = buffered(&id);
-        if found.is_none() {
-            keys.push(stored_key(space, Tag::Value.byte(), &id));
-        }
-        in_buffers.push(found);
-    }
-    let stored = match db.cf_handle(DEFAULT_COLUMN_FAMILY_NAME) {
-        Some(family) if keys.len() > 1 => db.batched_multi_get_cf_opt(family, &keys, false, &ReadOptions::default()),
-        _ => keys.iter().map(|key| db.get_pinned(key)).collect(),
-    };
-    let (mut in_buffers, mut stored) = (in_buffers.into_iter(), stored.into_iter());
-    let mut values = Vec::with_capacity(places.len());
-    for place in places {
-        let length = place.length as usize;
-        if length == 0 {
-            values.push(Fetched { holder: Holder::Buffer(&[]), length });
-            continue;
-        }
-        let holder = match in_buffers.next().flatten() {
-            Some(record) => Some(Holder::Buffer(record)),
-            None => {
-                match stored.next().unwrap_or(Ok(None)).map_err(|error| monitor.database("reading a key", error))? {
-                    Some(record) => Some(Holder::Database(record)),
-                    None => missing(&place.id.encode())?.map(|record| Holder::Copy(record.into())),
-                }
-            }
-        };
-        let is_whole = |holder: &Holder<'_>| {
-            Record::decode(holder.bytes()).is_some_and(|record| record.inline_value().len() == length)
-        };
-        values.push(Fetched { holder: holder.filter(is_whole).ok_or_else(|| monitor.damaged(MISSING))?, length });
-    }
-    Ok(values)
+/// Caches a record that was found for a change, unless its value is too long for that.
+pub(super) fn cache_if_short(cache: &ValueCache, id: ChangeId, stored: &[u8]) -> Option<Bytes> {
+    Record::decode(stored).filter(|record| record.value_len() <= LONGEST_CACHED).and_then(|_| cache.keep(id, stored))
 }
 
 impl Backend {
@@ -121,6 +39,7 @@ impl Backend {
         self.put_record(key, record);
         let (first, numbers, _) = record.to_parts();
         self.written_records.remember(key, Some((first, &numbers)));
+        self.fit_value_cache();
     }
 
     /// What this change has put, if its value is separate.
@@ -137,15 +56,18 @@ impl Backend {
         Ok(record.to_key_value(key, self.value(record)?))
     }
 
-    /// The values at these places. A lone value may be among those that were read lately.
+    /// The values at these places.
     pub(super) fn values(&self, places: &[Place]) -> Result<Vec<Fetched<'_>>, KvError> {
-        let &[Place { id, length }] = places else {
-            let buffered = |id: &[u8]| self.buffered(Tag::Value, id).flatten();
-            return fetch(&self.db, self.space, &self.monitor, places, buffered, |_| Ok(None));
-        };
-        let value = Value::Separate { number: id.number, length };
-        let value = self.value(Record { mod_revision: id.revision, value, ..Record::default() })?;
-        Ok(vec![Fetched { length: value.len(), holder: Holder::Copy(value) }])
+        let stored = StoredValues { db: &self.db, space: self.space, cache: &self.value_cache, monitor: &self.monitor };
+        stored.fetch(places, |id| self.buffered(Tag::Value, id).flatten(), |_| Ok(None))
+    }
+
+    /// The three caches together have six times `value_cache_bytes`. Of these, the keys that were read take at most one
+    /// part, and those that were written four.
+    #[inline]
+    pub(super) fn fit_value_cache(&self) {
+        let all = self.options.value_cache_bytes.saturating_mul(6);
+        self.value_cache.set_limit(all.saturating_sub(self.recent.bytes() + self.written_records.bytes()));
     }
 
     /// A copy of a record's value.
@@ -155,27 +77,34 @@ impl Backend {
 
     /// The same, or `None` if it is beyond `reach`.
     pub(super) fn value_within(&self, record: Record<'_>, reach: Reach) -> Result<Option<Bytes>, KvError> {
-        let Some(id) = record.value_id().filter(|_| record.value_len() > 0).map(ChangeId::encode) else {
-            return Ok(Some(Bytes::copy_from_slice(record.inline_value())));
-        };
-        if let Some((_, value)) = self.recent_values.get(&id).and_then(|known| known.value()) {
-            return Ok(Some(Bytes::copy_from_slice(value)));
-        }
-        let copy = |stored: Option<&[u8]>| {
-            let value = stored.and_then(Record::decode).map(Record::inline_value);
-            value.filter(|value| value.len() == record.value_len()).map(Bytes::copy_from_slice)
-        };
-        self.find_tagged(Tag::Value, &id, reach, copy)?.map(|it| it.ok_or_else(|| self.damaged(MISSING))).transpose()
+        self.find_value(record, reach, |_, _| {})
     }
 
     /// The same for a client that reads the key, and may do so again: the value is remembered.
-    pub(super) fn read_value(&mut self, record: Record<'_>, reach: Reach) -> Result<Option<Bytes>, KvError> {
-        let value = self.value_within(record, reach)?;
-        if let Some((id, value)) = record.value_id().map(ChangeId::encode).zip(value.as_deref())
-            && self.recent_values.get(&id).is_none()
-        {
-            self.recent_values.remember(&id, Some((0, value)));
-        }
-        Ok(value)
+    pub(super) fn read_value(&self, record: Record<'_>, reach: Reach) -> Result<Option<Bytes>, KvError> {
+        self.find_value(record, reach, |id, stored| drop(cache_if_short(&self.value_cache, id, stored)))
+    }
+
+    /// `uncached` gets what is stored for a separate value that the cache does not have.
+    fn find_value(
+        &self,
+        record: Record<'_>,
+        reach: Reach,
+        uncached: impl FnOnce(ChangeId, &[u8]),
+    ) -> Result<Option<Bytes>, KvError> {
+        let Some(id) = record.value_id().filter(|_| record.value_len() > 0) else {
+            return Ok(Some(Bytes::copy_from_slice(record.inline_value())));
+        };
+        let copy = |stored: &[u8]| {
+            let value = Record::decode(stored).map(Record::inline_value);
+            value.filter(|value| value.len() == record.value_len()).map(Bytes::copy_from_slice)
+        };
+        let found = match self.value_cache.get(id) {
+            Some(stored) => Some(copy(&stored)),
+            None => self.find_tagged(Tag::Value, &id.encode(), reach, |stored| {
+                stored.inspect(|stored| uncached(id, stored)).and_then(copy)
+            })?,
+        };
+        found.map(|value| value.ok_or_else(|| self.damaged(MISSING))).transpose()
     }
 }

@@ -17,14 +17,15 @@ use raft_core::GroupId;
 use rocksdb::{DB, DBRawIterator};
 use self_cell::self_cell;
 
+use super::fetch::{Fetched, StoredValues};
 use super::retention::{Retention, Share};
-use super::values::{Fetched, fetch};
 use super::walk::{Cursor, iterator_before, stored_end, walk_merged};
 use super::{Backend, Bounds, Place, Reach, Replaced, Source, Tag, Visited, stored_key};
 use crate::base::error::KvError;
 use crate::base::monitor::KvMonitor;
 use crate::buffer::list::List;
 use crate::buffer::records::Change;
+use crate::buffer::value_cache::ValueCache;
 use crate::buffer::{Buffer, Changed, newest};
 use crate::db::layout::{DATA, group_key};
 
@@ -107,6 +108,7 @@ pub(crate) struct View {
     space: GroupId,
     flushing: Option<Arc<Buffer>>,
     share_of_flushing: Option<Share>,
+    value_cache: Arc<ValueCache>,
     monitor: KvMonitor,
     signals: Arc<Signals>,
     epoch: u64,
@@ -149,6 +151,7 @@ impl Backend {
             space: self.space,
             flushing: self.flushing.clone(),
             share_of_flushing: self.flushing.as_ref().map(|_| self.views.flushing.share()),
+            value_cache: self.value_cache.clone(),
             monitor: self.monitor.clone(),
             signals: self.views.signals.clone(),
             epoch: self.views.signals.epoch.load(SeqCst),
@@ -311,6 +314,10 @@ impl Source for Layers<'_> {
         &self.view.monitor
     }
 
+    fn value_cache(&self) -> &ValueCache {
+        &self.view.value_cache
+    }
+
     fn stored(&self, key: &[u8]) -> Result<Option<Vec<u8>>, KvError> {
         match self.excerpt.keys.get(key).map(change).or_else(|| self.view.flushing.as_ref()?.get(key)) {
             Some(change) => Ok(change.map(<[u8]>::to_vec)),
@@ -328,8 +335,10 @@ impl Source for Layers<'_> {
     fn values(&self, places: &[Place]) -> Result<Vec<Fetched<'_>>, KvError> {
         let view = self.view;
         let buffered = |id: &[u8]| self.buffered(Tag::Value, id).flatten();
+        let stored =
+            StoredValues { db: view.db(), space: view.space, cache: &view.value_cache, monitor: &view.monitor };
         // The database itself may have lost a value to a sweep or a restore.
-        fetch(view.db(), view.space, &view.monitor, places, buffered, |id| view.seek(Tag::Value.byte(), id))
+        stored.fetch(places, buffered, |id| view.seek(Tag::Value.byte(), id))
     }
 
     fn walk_keys<B>(

@@ -10,6 +10,7 @@ pub(super) mod list;
 pub(super) mod recent;
 pub(super) mod records;
 mod tagged;
+pub(super) mod value_cache;
 
 use std::cmp::Reverse;
 use std::collections::{BTreeSet, BinaryHeap};

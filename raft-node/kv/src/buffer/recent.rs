@@ -83,6 +83,11 @@ impl Recent {
         }
     }
 
+    /// The memory of its entries, roughly.
+    pub(crate) fn bytes(&self) -> usize {
+        self.cache.weight() as usize
+    }
+
     pub(crate) fn forget(&mut self, key: &[u8]) {
         self.cache.remove(key);
     }

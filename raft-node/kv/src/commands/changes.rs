@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 use super::KeyValue;
 
 /// Names a change: its revision, and its position there.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct ChangeId {
     pub revision: i64,
     pub number: u32,

@@ -35,8 +35,8 @@ pub struct KvOptions {
     /// Size of the cache of uncompressed blocks, in bytes.
     pub block_cache_bytes: usize,
     /// Size of the cache of single values that were read lately, in bytes, roughly: with values of very different sizes
-    /// it can be twice as much. Values that are only written are not in it. With format 4, keys and values have a cache
-    /// of this size each, and the keys that were written lately have one of four times this size.
+    /// it can be twice as much. Values that are only written are not in it. With format 4, the caches have six times this
+    /// size together. The keys that were read take at most one part, those that were written four, and values the rest.
     pub value_cache_bytes: usize,
 }
 

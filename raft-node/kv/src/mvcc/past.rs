@@ -7,7 +7,7 @@ use bytes::Bytes;
 use super::layout::{Undo, by_key};
 use super::scan::{SLICE_BYTES, SLICE_KEYS, SLICE_RECORDS, Scanner};
 use super::work::Work;
-use crate::backend::{Reach, Replaced, Source, Tag};
+use crate::backend::{Place, Reach, Replaced, Source, Tag};
 use crate::base::error::KvError;
 use crate::commands::{ChangeId, Field, KEY_WORK, Range, SEARCH_WORK};
 
@@ -98,9 +98,11 @@ impl<S: Source> Scanner<'_, S> {
             }
             // A put with a separate value has stored record and value together. Other changes have stored neither.
             let whole = match last_before.filter(|_| wants_values && records.len() < range.most_items()) {
-                Some(change) => self.source.tagged(Tag::Value, &change.encode())?,
+                Some(change) => self.source.record_put_by(change)?,
                 None => None,
             };
+            let cached = whole.as_deref().map(|stored| self.source.record(stored)).transpose()?.and_then(Place::of);
+            bytes += cached.map_or(0, |place| place.length as usize);
             let record = if whole.is_some() { whole } else { self.replaced_by(first_after)? };
             bytes += record.as_ref().map_or(0, Vec::len);
             records.push((key, record));

@@ -161,7 +161,7 @@ impl<S: Source> Scanner<'_, S> {
     pub(super) fn load(&self, items: &mut [Item]) -> Result<(), KvError> {
         let values = self.source.values(&places_of(items))?;
         for (item, value) in items.iter_mut().filter(|item| item.place.is_some()).zip(values) {
-            item.key_value.value = value.into_bytes();
+            item.key_value.value = Bytes::copy_from_slice(value.bytes());
             item.place = None;
         }
         Ok(())

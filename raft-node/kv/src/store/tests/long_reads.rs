@@ -201,6 +201,52 @@ fn a_buffer_that_only_views_keep_counts_for_one_of_them() {
     }
 }
 
+/// Both states have put different values with the same changes.
+#[test]
+fn no_cached_value_is_taken_for_one_of_another_state() {
+    let mut other = Node::with_history();
+    other.upgrade();
+    other.fill(b'k', KEYS, b"new");
+    let mut node = filled();
+    node.store.flush().unwrap();
+    let range = Range { limit: 5, ..everything() };
+    let first_value = |node: &mut Node| node.read(&range).unwrap().items.remove(0).value;
+    assert_eq!(first_value(&mut node), "old");
+    assert_eq!(node.store.backend.cached_values(), 5);
+
+    let read = node.hand_over(&Txn::of(Op::Range(range.clone()))).unwrap();
+    node.restore(&other.snapshot());
+    assert_eq!(first_value(&mut node), "new");
+    let mut items: Vec<KeyValue> = Vec::new();
+    read.range(&mut items, &mut |_, _| true).unwrap();
+    assert_eq!(items[0].value, "old");
+    assert_eq!(first_value(&mut node), "new");
+}
+
+/// The values were put in the order of their keys, with others in between. Some are too long for the cache.
+#[test]
+fn values_are_found_whether_or_not_they_follow_each_other_in_the_files() {
+    let mut node = Node::with_history();
+    node.upgrade();
+    let value = |number: u16| vec![number as u8; [9, 9, 9, 9, 0, 9, 9, 9, 9, 9, 5000][usize::from(number % 11)]];
+    for number in 0..KEYS {
+        let mut puts = vec![Op::Put(Put::new(numbered(b'k', number), value(number)))];
+        if number % 7 == 0 {
+            puts.push(Op::Put(Put::new(numbered(b'x', number), "between")));
+        }
+        node.write::<TxnReply>(&Command::Txn(all(puts))).unwrap();
+    }
+    let revision = node.state().revision;
+    node.store.flush().unwrap();
+    let range = Range { revision, ..Range::of(KeyRange { start: "k".into(), end: "l".into() }) };
+    for _ in ["present", "past"] {
+        for reply in [node.read(&range), node.long_range(&range, |_| {})] {
+            assert!(reply.unwrap().items.into_iter().map(|item| item.value).eq((0..KEYS).map(value)));
+        }
+        node.fill(b'k', KEYS, b"later");
+    }
+}
+
 #[test]
 fn a_repeated_query_for_a_view_fails() {
     let mut node = filled();
