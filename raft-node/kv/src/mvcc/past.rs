@@ -12,7 +12,10 @@ use crate::base::error::KvError;
 use crate::commands::{ChangeId, Field, KEY_WORK, Range, SEARCH_WORK};
 
 /// Changes of one key that are stepped over, before a seek is cheaper.
-const STEPS_PER_SEEK: usize = if cfg!(test) { 2 } else { 12 };
+const STEPS_PER_SEEK: usize = if cfg!(test) { 3 } else { 12 };
+/// Neighbouring keys tend to have as many changes. So where keys in a row have needed a seek, only two in so many try
+/// steps first.
+const STEPS_ONE_IN: usize = if cfg!(test) { 4 } else { 16 };
 /// Keys that are looked at together even for a very short page, since many of them may not have existed then.
 const FEWEST_KEYS: usize = if cfg!(test) { 3 } else { 64 };
 
@@ -52,6 +55,7 @@ struct Seen {
     last: Option<ChangeId>,
     skipped: usize,
     has_changed: bool,
+    has_jumped: bool,
 }
 
 impl<S: Source> Scanner<'_, S> {
@@ -122,6 +126,7 @@ impl<S: Source> Scanner<'_, S> {
         let mut stem = Vec::new();
         let mut seen = Seen::default();
         let (mut keys, mut steps, mut seeks) = (0, 0, 0);
+        let mut jumps_in_a_row = 0;
         let reach = self.reach_of(range.revision + 1);
         self.source.walk_index((&start, end.as_deref()), reach, |name, number| {
             let change = self.change_id(name, number)?;
@@ -131,6 +136,7 @@ impl<S: Source> Scanner<'_, S> {
                     return Ok(Break(None));
                 }
                 by_key::stem(name).clone_into(&mut stem);
+                jumps_in_a_row = if seen.has_jumped { jumps_in_a_row + 1 } else { 0 };
                 seen = Seen::default();
                 keys += 1;
             }
@@ -141,11 +147,14 @@ impl<S: Source> Scanner<'_, S> {
                 return Ok(Continue(()));
             }
             seen.skipped += 1;
-            if seen.skipped < STEPS_PER_SEEK {
+            let tries_steps = jumps_in_a_row % STEPS_ONE_IN < 2;
+            // The change before the revision spares a lookup, so the first step is always made.
+            if seen.skipped < if tries_steps { STEPS_PER_SEEK } else { 2 } {
                 seen.last = Some(change);
                 return Ok(Continue(()));
             }
             seen.last = None;
+            seen.has_jumped = true;
             seeks += 1;
             let key = key_of(name)?;
             Ok(Break(Some(if seen.has_changed { by_key::after(&key) } else { by_key::at(&key, range.revision + 1) })))
