@@ -6,4 +6,4 @@
 pub use raft_node_client::{
     CasOutcome, Client, ClientConfig, Complaints, Error, KeyValue, Missing, Page, Versioned, protocol,
 };
-pub use raft_node_runtime::server::{Admission, Metrics, Service, ServiceLimits};
+pub use raft_node_runtime::server::{Admission, Counters, Service, ServiceLimits};

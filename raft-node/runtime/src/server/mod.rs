@@ -11,6 +11,6 @@ pub(crate) mod status_only;
 
 #[doc(hidden)]
 pub use checker::Checker;
-pub use service::{Admission, Metrics, Service, ServiceLimits};
+pub use service::{Admission, Counters, Service, ServiceLimits};
 #[doc(hidden)]
 pub use service::{Taker, Ticket};

@@ -82,7 +82,7 @@ impl Default for ServiceLimits {
 /// The first argument is the name in the client's certificate. An error is what the client gets as the response.
 pub type Admission = Arc<dyn Fn(&str, &Request) -> Result<(), Response> + Send + Sync>;
 /// Counters to show in the node's status.
-pub type Metrics = Arc<dyn Fn() -> BTreeMap<String, u64> + Send + Sync>;
+pub type Counters = Arc<dyn Fn() -> BTreeMap<String, u64> + Send + Sync>;
 /// The response to a request that a program carries out by itself.
 type Handled = Pin<Box<dyn Future<Output = Response> + Send>>;
 type Rewrite = Box<dyn Fn(&mut Bytes) -> Result<(), Response> + Send + Sync>;
@@ -100,7 +100,7 @@ pub struct Service {
     taker: Option<Arc<dyn Taker>>,
     summarize: Summarize,
     checker: Option<Checker>,
-    metrics: Metrics,
+    metrics: Counters,
     not_ready: Box<dyn Fn() -> Option<String> + Send + Sync>,
     other_groups: Option<OtherGroups>,
     connections: Semaphore,
@@ -203,7 +203,7 @@ impl Service {
 
     /// Sets where the counters in [`NodeStatus::metrics`] come from.
     #[must_use]
-    pub fn metrics(mut self, metrics: Metrics) -> Self {
+    pub fn metrics(mut self, metrics: Counters) -> Self {
         self.metrics = metrics;
         self
     }
