@@ -1,7 +1,7 @@
 //! Raft with its log, transport and snapshots built in. Embed it around your own state, or run the program `raft-node`, a
 //! replicated key-value store that also serves etcd's v3 API.
 //!
-//! # As a library
+//! # Start with a `Replica`
 //!
 //! Implement [`App`] for state in memory or [`DiskApp`] for state in a database, and start a [`Replica`] in each process.
 //! Any of them takes typed commands, applies each once, and answers reads. [`testing::TestCluster`] runs
@@ -41,96 +41,23 @@
 //! # Ok::<(), Box<dyn std::error::Error>>(())
 //! ```
 //!
-//! # With a state machine of bytes
+//! # Where to go on
 //!
-//! This is the layer below, for many groups, or a storage or transport of your own.
-//! Bring a [`StateMachine`]; [`Raft::builder`] takes a data directory, an address and certificates, and starts the node on a
-//! thread of its own. The [`Raft`] handle proposes commands and answers queries, from any thread and any runtime.
+//! | to | use |
+//! |---|---|
+//! | keep the state in memory, or in a database | [`App`], [`DiskApp`] |
+//! | set up a node | [`ReplicaBuilder`], with certificates from [`pki`] |
+//! | write, read and change the members | [`Replica`], whose [`ReplicaError`] says whether a command took effect |
+//! | serve clients that are not members | [`ReplicaBuilder::serve_clients`], [`Queries`], [`Remote`] |
+//! | follow the changes | [`Changes`] |
+//! | run a task only on the leader | [`Leadership`] |
+//! | test with kills and partitions | [`testing`] |
 //!
-//! The contract:
+//! # The lower layer
 //!
-//! - A command that [`Raft::propose`] reports as applied is on the disks of a majority, and survives any crash.
-//! - Every request ends: with its result, with an error after which it is certain that nothing happened
-//!   ([`NotLeader`](RequestError::NotLeader), [`Busy`](RequestError::Busy), [`TooLarge`](RequestError::TooLarge),
-//!   [`ShuttingDown`](RequestError::ShuttingDown)), or with [`OutcomeUnknown`](RequestError::OutcomeUnknown). There is never silence.
-//! - [`Raft::read`] is linearizable unless [`Consistency::Stale`] is asked for, or [`Consistency::Lease`], which trusts clocks.
-//! - When the disk or the state machine fails, the node acknowledges nothing more and stops; [`Raft::stopped`] tells why. (On a node with several groups, a
-//!   state machine that fails ends its own group, and no other.)
-//!
-//! ```
-//! use bytes::BytesMut;
-//! use raft_core::{Entries, EntryKind, LogIndex, NodeId};
-//! use raft_net::{TlsIdentity, pki};
-//! use raft_node::{Consistency, Raft, Replies, StateMachine};
-//!
-//! /// Adds up what it is told, and replies with the sum.
-//! #[derive(Default)]
-//! struct Sum {
-//!     applied: LogIndex,
-//!     sum: u64,
-//! }
-//!
-//! impl StateMachine for Sum {
-//!     type Error = std::convert::Infallible;
-//!
-//!     fn applied(&self) -> LogIndex {
-//!         self.applied // nothing is kept on disk: the log is replayed from its beginning
-//!     }
-//!
-//!     fn apply(&mut self, entries: &Entries, replies: &mut Replies) -> Result<(), Self::Error> {
-//!         for entry in entries.iter() {
-//!             if entry.kind == EntryKind::Command {
-//!                 self.sum += entry.payload.iter().map(|&byte| u64::from(byte)).sum::<u64>();
-//!                 replies.push(self.sum.to_string().as_bytes());
-//!             }
-//!             self.applied = entry.index;
-//!         }
-//!         Ok(())
-//!     }
-//!
-//!     fn query(&mut self, _query: &[u8], answer: &mut BytesMut) -> Result<(), Self::Error> {
-//!         answer.extend_from_slice(self.sum.to_string().as_bytes());
-//!         Ok(())
-//!     }
-//! }
-//!
-//! # tokio::runtime::Runtime::new()?.block_on(async {
-//! // Certificates: usually made once, with `raft-node cert`.
-//! let ca = pki::CertificateAuthority::generate(pki::DEFAULT_VALIDITY)?;
-//! let node = ca.issue_node("demo", NodeId(1), pki::DEFAULT_VALIDITY)?;
-//! let tls = TlsIdentity::from_pem(&ca.credentials().cert_pem, &node.cert_pem, &node.key_pem)?;
-//! let dir = tempfile::tempdir()?;
-//!
-//! // A cluster of one; the peers of a larger one are given with `.peers(..)`.
-//! let raft = Raft::builder(Sum::default())
-//!     .identity(NodeId(1), "demo")
-//!     .data_dir(dir.path())
-//!     .listen("127.0.0.1:0".parse()?)
-//!     .tls(tls)
-//!     .start()
-//!     .await?;
-//! raft.leader().wait_for(Option::is_some).await?;
-//!
-//! let applied = raft.propose(vec![1, 2, 3]).await?;
-//! assert_eq!(applied.reply, "6");
-//! assert_eq!(raft.read("", Consistency::Linearizable).await?, "6");
-//!
-//! raft.shutdown();
-//! raft.stopped().await?;
-//! # Ok::<(), Box<dyn std::error::Error>>(())
-//! # })?;
-//! # Ok::<(), Box<dyn std::error::Error>>(())
-//! ```
-//!
-//! # Exactly once
-//!
-//! With [`sessions`], a command whose outcome is unknown can be repeated, and takes effect once.
-//!
-//! # Many groups
-//!
-//! [`Node::builder`] starts a node without groups. [`Node::create_group`] opens one, with its own [`StateMachine`], and
-//! returns its [`Raft`] handle. Groups can be opened and stopped at run time. They share the log's database and its
-//! syncs, the connections, the timer and the threads.
+//! A `Replica` is built on [`runtime`], which replicates bytes: a [`StateMachine`](runtime::StateMachine) behind a
+//! [`Raft`](runtime::Raft) handle, or many of them on a [`Node`](runtime::Node). [`sessions`] and [`client`] belong to
+//! that layer. Below it are the protocol ([`raft_core`]), the log ([`raft_storage`]) and the transport ([`raft_net`]).
 //!
 //! # As a program
 //!
@@ -145,6 +72,7 @@ pub mod client;
 #[doc(hidden)]
 pub mod fuzzing;
 pub mod kv;
+pub mod runtime;
 pub mod sessions;
 
 pub use raft_core::{LogIndex, NodeId, Role};
@@ -158,15 +86,17 @@ pub use raft_node_replica::{
 // So that this crate is the only one to depend on.
 pub use {bytes, raft_core, raft_net, raft_storage};
 
-pub use raft_node_api::{
-    Consistency, Cut, MemberInfo, Replies, RestoreError, Staged, Stager, StateMachine, Work, conformance,
-};
-pub use raft_node_runtime::{
-    Applied, Backup, Builder, Checks, Conflict, ConflictKind, Damage, Divergence, Durations, Fatal, GroupError,
-    GroupOptions, GroupStatus, Metrics, Node, NodeBuilder, Outcome, Proposal, Raft, RaftState, ReadRequest, Refusal,
-    ReplySink, RequestError, Responder, Shortfall, SnapshotError, SnapshotFileError, SnapshotMetrics, SnapshotPolicy,
-    SnapshotStats, Stage, StageTimes, Standing, StartError, Survivor, Timings, TransferFailure, back_up,
-    prepare_data_dir,
+// Types of the lower layer that a `Replica` takes or returns.
+#[doc(inline)]
+pub use runtime::{Backup, Cut, Fatal, SnapshotPolicy, StartError, Survivor};
+// The rest of that layer is documented only in its module, so that this page lists what a `Replica` needs.
+#[doc(hidden)]
+pub use runtime::{
+    Applied, Builder, Checks, Conflict, ConflictKind, Consistency, Damage, Divergence, Durations, GroupError,
+    GroupOptions, GroupStatus, MemberInfo, Metrics, Node, NodeBuilder, Outcome, Proposal, Raft, RaftState, ReadRequest,
+    Refusal, Replies, ReplySink, RequestError, Responder, RestoreError, Shortfall, SnapshotError, SnapshotFileError,
+    SnapshotMetrics, SnapshotStats, Stage, StageTimes, Staged, Stager, Standing, StateMachine, Timings,
+    TransferFailure, Work, back_up, conformance, prepare_data_dir,
 };
 
 /// Compiles and runs the example of `docs/replica.md`.

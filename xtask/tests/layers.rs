@@ -140,7 +140,7 @@ fn etcd_imports_point_one_way() {
 
 #[test]
 fn node_imports_point_one_way() {
-    let layers = ["client", "sessions", "kv", "fuzzing", "daemon", "cli"];
+    let layers = ["runtime", "client", "sessions", "kv", "fuzzing", "daemon", "cli"];
     check("raft-node", &layers);
 }
 
