@@ -55,8 +55,8 @@
 //!
 //! # The lower layer
 //!
-//! A `Replica` is built on [`runtime`], which replicates bytes: a [`StateMachine`](runtime::StateMachine) behind a
-//! [`Raft`](runtime::Raft) handle, or many of them on a [`Node`](runtime::Node). [`sessions`] and [`client`] belong to
+//! A `Replica` is built on [`runtime`], which replicates bytes: a [`StateMachine`] behind a
+//! [`Raft`] handle, or many of them on a [`Node`]. [`sessions`] and [`client`] belong to
 //! that layer. Below it are the protocol ([`raft_core`]), the log ([`raft_storage`]) and the transport ([`raft_net`]).
 //!
 //! # As a program
