@@ -125,9 +125,10 @@ impl Raft {
     /// Whether this server may stand for election: only as a voter ([`may_campaign`](Self::may_campaign)).
     ///
     /// Not while its disk hangs, since it would be elected and commit nothing. Nor while it takes over a snapshot, or
-    /// has [lost entries](Self::lost_entries), since it lacks committed entries.
+    /// has [lost entries](Self::lost_entries) or [deleted](Self::having_deleted) them, since it lacks committed entries.
     fn may_stand(&self) -> bool {
-        self.may_campaign() && !self.disk_hangs() && !self.is_incomplete() && !self.lost_entries()
+        let lacks_entries = self.is_incomplete() || self.lost_entries() || self.is_returning();
+        self.may_campaign() && !self.disk_hangs() && !lacks_entries
     }
 
     /// Whether the disk hangs: it has been busy with one write for longer than
@@ -267,9 +268,10 @@ impl Raft {
         u32::try_from(promise).unwrap_or(u32::MAX)
     }
 
-    /// Section 5.4.1: only a server whose log is at least as up-to-date as ours, with the entries that it has lost.
+    /// Section 5.4.1: only a server whose log is at least as up-to-date as ours, with the entries that it has lost or
+    /// deleted.
     fn is_up_to_date(&self, candidate: NodeId, request: VoteRequest) -> bool {
-        request.last_log >= self.log.last_id()
+        request.last_log >= self.log.last_id().max(self.former_last)
             && self.lost.is_none_or(|lost| lost.are_held_by(candidate, request.last_log))
     }
 

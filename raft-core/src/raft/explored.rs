@@ -98,6 +98,7 @@ impl Raft {
             // These matter only after a disk has lost entries, which none does in an exploration.
             heartbeat_commit: _,
             commit_at_start: _,
+            former_last: _,
             lost,
             halted,
             owed_ack,

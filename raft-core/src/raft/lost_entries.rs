@@ -41,7 +41,8 @@ impl Raft {
     /// Returns whether that is news.
     #[cold]
     pub(super) fn note_lost(&mut self, leader: NodeId, index: LogIndex) -> bool {
-        let is_news = self.lost.is_none_or(|lost| lost.index < index);
+        // A server that has deleted its log knows of that, and the leader may not.
+        let is_news = !self.is_returning() && self.lost.is_none_or(|lost| lost.index < index);
         if is_news {
             self.lost = Some(Lost { index, leader, term: self.hard_state.current_term });
             self.out.events.push(Event::EntriesLost { leader, index });
@@ -82,6 +83,10 @@ impl Raft {
         let Some(progress) = self.progress_mut(follower) else { return };
         let (match_index, lost) = (progress.match_index, progress.heartbeat_commit(commit));
         progress.restart(epoch, last, now, patience);
+        if progress.leaves_at.is_some() {
+            // A server that was removed may delete its log.
+            return;
+        }
         // Only an index beyond its log tells the follower of the loss. Version 0.1.0 would commit up to any other one,
         // although its entries differ.
         if lost > last_index {

@@ -14,6 +14,7 @@ mod quiescence;
 mod read;
 mod reconfigure;
 mod recovery;
+mod returning;
 mod snapshot;
 mod status;
 mod transfer;
@@ -88,6 +89,8 @@ pub struct Raft {
     heartbeat_commit: LogIndex,
     /// See [`Raft::lost_entries`].
     lost: Option<Lost>,
+    /// See [`Raft::having_deleted`].
+    former_last: LogId,
     /// What this server knew to be committed when it started.
     commit_at_start: LogIndex,
     /// See [`Event::CommittedConflict`]. Only set on a follower.
@@ -164,6 +167,7 @@ impl Raft {
             verified: applied,
             heartbeat_commit: LogIndex::ZERO,
             lost: None,
+            former_last: LogId::ZERO,
             commit_at_start: applied,
             halted: false,
             owed_ack: None,

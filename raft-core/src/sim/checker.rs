@@ -32,9 +32,12 @@ pub struct Checker {
     acknowledged: BTreeMap<NodeId, (Term, LogIndex)>,
     /// The latest vote that each server has sent, or asked for.
     votes: BTreeMap<NodeId, (Term, NodeId)>,
+    /// The last entry of each candidate, by the term in which it has stood.
+    candidacies: BTreeMap<(Term, NodeId), LogId>,
     /// Servers whose disks have been reverted.
     reverted: BTreeSet<NodeId>,
-    /// Ids of such servers that were replaced since. Their last answers may still reach a leader.
+    /// Ids of such servers that were replaced since, and of servers that have deleted their logs. Their last answers may
+    /// still reach a leader.
     reverted_before: BTreeSet<NodeId>,
     searches: BTreeMap<NodeId, Search>,
     members: Members,
@@ -160,6 +163,13 @@ impl Checker {
             Message::RequestVoteReply(reply) if reply.granted => Some((reply.election, envelope.to)),
             _ => None,
         };
+        if let Message::RequestVote(request) = &envelope.body {
+            self.candidacies.insert((envelope.term, id), request.last_log);
+        }
+        // A candidate votes for itself, so this also covers a server that stands.
+        if let Some(last) = vote.and_then(|vote| self.candidacies.get(&vote)).filter(|last| **last < disk.former_last) {
+            return Err(format!("{id:?} votes for a log up to {last}, and has deleted one up to {}", disk.former_last));
+        }
         if let Some(vote) = vote.max(self.votes.get(&id).copied()) {
             self.votes.insert(id, vote);
         }
@@ -268,6 +278,14 @@ impl Checker {
         self.reverted.insert(id);
         self.acknowledged.remove(&id);
         self.saved(id, saved);
+    }
+
+    /// A stopped server has deleted its log and its state. Its votes still bind it.
+    pub(crate) fn vacated(&mut self, id: NodeId) {
+        self.reverted_before.insert(id);
+        self.acknowledged.remove(&id);
+        self.searches.remove(&id);
+        self.saved(id, LogIndex::ZERO);
     }
 
     /// Checks that the disk with which a server starts backs the last vote and acknowledgement that it has sent.

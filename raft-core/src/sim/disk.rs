@@ -160,6 +160,8 @@ pub struct Disk {
     mark: u64,
     /// An entry that the state machine has applied, noted apart from the log and from the saved state.
     pub(crate) noted_applied: LogId,
+    /// The greatest last entry of the logs that the server has [deleted](Disk::vacate).
+    pub(crate) former_last: LogId,
     /// The last vote that became durable, also if its term is over.
     last_vote: Option<HardState>,
     /// Durable at once, and replaced as a whole.
@@ -180,6 +182,7 @@ impl Disk {
             writes: 0,
             mark: 0,
             noted_applied: LogId::ZERO,
+            former_last: LogId::ZERO,
             last_vote: None,
             saved: None,
             busy_until: Instant::default(),
@@ -324,6 +327,14 @@ impl Disk {
         self.crash();
     }
 
+    /// Deletes the log and the saved state of a stopped server. Term, vote and the id of the last entry stay.
+    pub(crate) fn vacate(&mut self) {
+        self.former_last = self.former_last.max(self.durable.last());
+        self.durable = Image { hard_state: self.durable.hard_state, ..Image::default() };
+        (self.saved, self.noted_applied) = (None, LogId::ZERO);
+        self.crash();
+    }
+
     /// The durable state of the state machine, if any was saved.
     pub fn saved(&self) -> Option<&Saved> {
         self.saved.as_ref()
@@ -356,6 +367,7 @@ impl Disk {
             writes: _,
             mark: _,
             noted_applied: _,
+            former_last: _,
             last_vote: _,
             saved,
             busy_until: _,

@@ -42,6 +42,8 @@ struct View {
     new: Option<LogIndex>,
     /// Whether it knows that the membership which it uses is committed, and an entry of the last term in its log.
     is_settled: bool,
+    /// Whether its log is behind one that it has deleted, so that it must not stand.
+    is_returning: bool,
 }
 
 impl Members {
@@ -117,6 +119,7 @@ impl Members {
         }
         let view =
             self.views.entry(status.id).or_insert_with(|| View { written: newest(disk.live()), ..View::default() });
+        view.is_returning = disk.live().last() < disk.former_last;
         let right = match view.written {
             Some(index) => status.membership_index == index,
             None => status.membership_index <= status.log_start.index,
@@ -249,12 +252,12 @@ impl Members {
     pub(super) fn check_electable(&self, last: LogId, disks: &[&Disk]) -> Result<(), Violation> {
         for (id, view) in &self.views {
             let (Some((_, members)), Some(disk)) = (&view.said, disk_of(disks, *id)) else { continue };
-            if holds(disk.live(), last) || members.voters().is_empty() {
+            if holds(disk.live(), last) || members.voters().is_empty() || view.is_returning {
                 continue;
             }
             let own = disk.live().last();
             let grants = |voter: NodeId| {
-                let no_newer = |disk: &Disk| disk.durable().last() <= own;
+                let no_newer = |disk: &Disk| disk.durable().last().max(disk.former_last) <= own;
                 self.means(members, voter) && (voter == *id || disk_of(disks, voter).is_some_and(no_newer))
             };
             if members.all_voters().has_quorum(grants) {
@@ -277,7 +280,9 @@ impl Members {
         self.has_changed = false;
         let ids = || (1..=disks.len() as u64).map(NodeId);
         let is_buried = |id: NodeId| self.graves.contains_key(&(id, self.identities.get(&id).copied().unwrap_or(0)));
-        let last = |id: NodeId| disk_of(disks, id).filter(|_| !is_buried(id)).map(|disk| disk.live().last());
+        let last = |id: NodeId| {
+            disk_of(disks, id).filter(|_| !is_buried(id)).map(|disk| disk.live().last().max(disk.former_last))
+        };
         let candidates: Vec<_> =
             ids().zip(disks).filter_map(|(id, disk)| Some((id, self.stands_in(id, disk)?))).collect();
         for lost in ids() {
@@ -310,7 +315,7 @@ impl Members {
         all.extend(disk.live().memberships().into_iter().map(|(_, members)| members));
         let counted = if self.views.get(&id).is_some_and(|view| view.is_settled) { 1 } else { 2 };
         let votes = all.iter().rev().take(counted).any(|members| members.is_voter(id) && self.means(members, id));
-        all.pop().filter(|_| votes)
+        all.pop().filter(|_| votes && disk.live().last() >= disk.former_last)
     }
 }
 

@@ -21,6 +21,7 @@ mod news;
 mod processes;
 mod quick_start;
 mod quiescence;
+mod returning;
 mod review;
 mod rounds;
 mod rules;

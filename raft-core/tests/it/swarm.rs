@@ -117,6 +117,17 @@ fn lost_log_ends_and_reverted_disks_are_survived() {
     }
 }
 
+/// The seeds in which servers delete their logs and return are too rare for `a_few_seeds`.
+#[test]
+fn servers_that_return_without_their_logs_are_survived() {
+    let seeds = (0..).filter(|seed| matches!(seed % 11, 1 | 5 | 9) && Mix::of(*seed).changes.is_some());
+    let reports: Vec<Report> =
+        seeds.take(self::seeds() as usize / 2).map(|seed| run(seed).unwrap_or_else(|why| panic!("{why}"))).collect();
+    for situation in [Situation::Vacated, Situation::MemberVacated, Situation::VacatedAgain] {
+        assert!(reports.iter().any(|report| report.counts.of(situation) > 0), "never: {}", situation.words());
+    }
+}
+
 /// The checks notice a disk that has been set back to an older state.
 ///
 /// A server that forgets its votes and acknowledged entries breaks Raft, whatever the others do. Only violations of

@@ -38,6 +38,7 @@ mod operator;
 pub mod registers;
 mod repair;
 mod replica;
+mod returns;
 mod server;
 mod sessions;
 pub mod sometimes;

@@ -17,7 +17,7 @@ use crate::raft::Raft;
 use crate::sim::cluster::id_of;
 use crate::sim::disk::Disk;
 use crate::sim::schedule::Dice;
-use crate::types::{Envelope, Message, SnapshotMeta, WriteSeq};
+use crate::types::{Envelope, LogId, Message, SnapshotMeta, WriteSeq};
 
 /// Longest time for which a mark is behind its log.
 const MARK_EVERY: Duration = Duration::from_secs(1);
@@ -210,6 +210,10 @@ impl<W: Workload> World<'_, W> {
         let Some((_, before)) = self.old_disks.reverted.as_ref().filter(|(server, _)| *server == i) else {
             return false;
         };
+        if self.servers[i].disk.former_last > LogId::ZERO {
+            // A server that has deleted its log itself keeps out by itself.
+            return false;
+        }
         let known = self.servers[i].raft().and_then(Raft::last_lost);
         matches!(envelope.body, Message::RequestVote(_)) && known < Some(before.durable().last())
     }

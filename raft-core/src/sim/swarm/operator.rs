@@ -1,5 +1,6 @@
 //! The operator, which changes the membership: servers join as learners, are promoted, replaced and removed, the leader
-//! too; and come back under the same id, with their disk or as another server with an empty one.
+//! too; and come back under the same id, with their disk, with only their term, vote and last log id, or as
+//! another server with an empty disk.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -9,6 +10,7 @@ use bytes::Bytes;
 use super::client::{Ask, Ticket};
 use super::mix::Fault;
 use super::replica::Replica;
+use super::returns;
 use super::server::{Item, Server};
 use super::sometimes::Situation;
 use super::workload::Workload;
@@ -54,6 +56,9 @@ impl<W: Workload> World<'_, W> {
                 let i = self.operator.dice.pick(self.servers.len());
                 let lost = (0..self.servers.len()).find(|i| self.servers[*i].lost);
                 self.replace(lost.unwrap_or(i));
+                if returns::occur(self.seed, &self.mix) {
+                    self.vacate_member(i);
+                }
             }
             self.change_something();
         } else if self.operator.dice.chance(1, 4) {
@@ -194,7 +199,8 @@ impl<W: Workload> World<'_, W> {
     }
 
     /// Puts another server, with an empty disk, in the place of one that has left for good: neither the committed
-    /// membership contains its id, nor does a later one in the log of any other server.
+    /// membership contains its id, nor does a later one in the log of any other server. In some runs the same server
+    /// [returns](super::returns) instead.
     fn replace(&mut self, i: usize) {
         let (id, (index, committed)) = (id_of(i), self.checker.membership());
         let knows = |disk: &Disk| {
@@ -202,12 +208,17 @@ impl<W: Workload> World<'_, W> {
             logs.into_iter().any(|(at, membership)| at > index && membership.contains(id))
         };
         let others = self.servers.iter().filter(|server| server.id != id);
-        let fresh = self.servers[i].disk.live().last().index == LogIndex::ZERO && !self.servers[i].lost;
+        let Server { disk, lost, .. } = &self.servers[i];
+        let fresh = disk.live().last().max(disk.former_last).index == LogIndex::ZERO && !lost;
         if fresh || committed.is_joint() || committed.contains(id) || others.into_iter().any(|other| knows(&other.disk))
         {
             return;
         }
         self.crash(i);
+        if returns::occur(self.seed, &self.mix) && self.is_sound(i) {
+            self.vacate(i);
+            return self.start(i);
+        }
         self.note(format_args!("another server takes the place of n{}, and knows nothing", i + 1));
         self.counts.saw(Situation::Replaced);
         self.renew(i);

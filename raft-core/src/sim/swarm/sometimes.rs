@@ -106,6 +106,9 @@ situations! {
     ChangeTruncated: 600, "a membership was truncated, and the one before counted again";
     JointInherited: 300, "a leader finished the change that another began";
     Replaced: 300, "another server came in the place of one that had left, under its id";
+    Vacated: 100, "a server deleted its log, and kept its term, vote and last log id";
+    MemberVacated: 300, "such a server was still a member";
+    VacatedAgain: 300, "such a server deleted its log again before it had caught up";
     BackInSameTerm: 600, "a server came back in the term in which it had left";
     MeantAnother: 600, "a message arrived at another server than it was meant for, under the same id";
     WipedRefused: 600, "a member came back with an empty disk, and was refused";

@@ -481,6 +481,7 @@ impl<'w, W: Workload> World<'w, W> {
         let server = &mut self.servers[i];
         let priority = self.mix.priorities.get(i).copied().unwrap_or(0);
         let config = server.next_config(&self.mix.config, priority);
+        let former_last = server.disk.former_last;
         let mut recovered = server.disk.recover(membership);
         recovered.applied = server.flushed.applied.index;
         recovered.restored.clone_from(&server.restored);
@@ -488,7 +489,7 @@ impl<'w, W: Workload> World<'w, W> {
         self.note(format_args!("n{} starts with a log of {} and {applied} applied", i + 1, recovered.last_index));
         match Raft::new(config, recovered, clock.read(now)) {
             Ok(raft) => {
-                let raft = self.recall_applied(i, raft);
+                let raft = self.recall_applied(i, raft.having_deleted(former_last));
                 self.servers[i].begin(raft, clock);
                 self.checker.started(id_of(i), applied);
                 self.pump(i);
@@ -498,9 +499,10 @@ impl<'w, W: Workload> World<'w, W> {
         }
     }
 
-    /// Whether a server belongs to the cluster from the first: neither added later nor in the place of another.
+    /// Whether a server belongs to the cluster from the first: neither added later nor in the place of another, and
+    /// it has never deleted its log.
     pub(super) fn is_founder(&self, i: usize) -> bool {
-        i < self.mix.servers && self.servers[i].identity == 0
+        i < self.mix.servers && self.servers[i].identity == 0 && self.servers[i].disk.former_last == LogId::ZERO
     }
 
     /// The first membership of the cluster.
