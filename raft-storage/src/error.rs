@@ -116,9 +116,10 @@ pub enum StorageError {
         what: String,
     },
     /// The group was deleted from this store. Its term and vote are forgotten, so this node must not take part in it
-    /// again.
+    /// again. A [vacated](crate::Storage::vacate) group has this error, too, until it is readmitted.
     #[error(
-        "group {group} was deleted here, and what this node promised in it is forgotten: it can never be opened here again under this id"
+        "group {group} was deleted here, and what this node promised in it is forgotten: it can never be opened here again under this id, \
+         unless it was only vacated, and is opened to join"
     )]
     Deleted {
         /// The group.

@@ -81,7 +81,7 @@
 //! |---|---|
 //! | 1, hard state | `format u8 = 1, current term u64, voted u8, voted for u64`; the term 2^64 - 1 marks a deleted group, whose log, log start, cuts and founders are gone |
 //! | 2, log start | `format u8 = 2, index u64, term u64, link u32, index in the key of the first record u64, membership`; see below |
-//! | 3, founders | `format u8 = 1`, then each voter of the first membership `u64` |
+//! | 3, founders | `format u8 = 1`, then each voter of the first membership `u64`. A [vacated](Storage::vacate) group is marked as deleted, and has here `format u8 = 1, current term u64, voted for u64 or 0, last index u64, last term u64`. Once it is readmitted: `format u8 = 2, last index u64, last term u64` |
 //! | 4, peers | `format u8 = 1`, then for each of the [`KnownPeers`] `node u64, incarnation u128` |
 //! | 5, cuts | `format u8 = 1`, then for each cut, oldest first, `generation u64, index u64` |
 //! | 0xF0 of group 0, identity | `format u32 = 2, node u64, incarnation u128, name of the cluster` |

@@ -13,7 +13,7 @@ use raft_core::{
 use crate::error::StorageError;
 use crate::metrics::StorageMetrics;
 use crate::outline::{self, Outline};
-use crate::storage::{Found, RecoveredLog, Storage, StorageReader};
+use crate::storage::{Found, RecoveredLog, Remains, Storage, StorageReader};
 
 /// Logs and hard states in memory, twice: *live*, as the program sees them, and *durable*, as a crash would leave them.
 ///
@@ -49,6 +49,8 @@ pub struct MemoryStorage {
     unsynced: Vec<(GroupId, Write)>,
     /// Pinned founders of each group; durable at once.
     founders: BTreeMap<GroupId, Vec<NodeId>>,
+    /// What is kept of vacated groups, also once they are readmitted; durable at once.
+    remains: BTreeMap<GroupId, Remains>,
     incarnation: Incarnation,
     failing: bool,
     poisoned: Option<Arc<str>>,
@@ -213,6 +215,16 @@ impl MemoryStorage {
         self.metrics.clone()
     }
 
+    /// Leaves a group with an empty log and this hard state, durably.
+    fn clear(&mut self, group: GroupId, hard_state: HardState) {
+        self.outlines.insert(group, Outline { hard_state, ..Outline::default() });
+        let image = GroupImage { hard_state, ..GroupImage::default() };
+        self.live.lock().insert(group, image.clone());
+        if let Some(durable) = &mut self.durable {
+            durable.insert(group, image);
+        }
+    }
+
     fn check_alive(&self) -> Result<(), StorageError> {
         match &self.poisoned {
             Some(cause) => Err(StorageError::Poisoned { cause: cause.clone() }),
@@ -287,13 +299,33 @@ impl Storage for MemoryStorage {
         if self.founders.remove(&group).is_none() && !self.outlines.contains_key(&group) {
             return Ok(false);
         }
-        self.outlines.insert(group, outline::deleted());
-        let image = GroupImage { hard_state: outline::DELETED, ..GroupImage::default() };
-        self.live.lock().insert(group, image.clone());
-        if let Some(durable) = &mut self.durable {
-            durable.insert(group, image);
-        }
+        self.remains.remove(&group);
+        self.clear(group, outline::DELETED);
         Ok(true)
+    }
+
+    fn vacate(&mut self, group: GroupId) -> Result<bool, StorageError> {
+        let Some(remains) = Remains::of(self, group)? else { return Ok(true) };
+        let was_there = self.delete(group)?;
+        if was_there {
+            self.remains.insert(group, remains);
+        }
+        Ok(was_there)
+    }
+
+    fn readmit(&mut self, group: GroupId) -> Result<bool, StorageError> {
+        self.sync()?;
+        let is_deleted = self.outlines.get(&group).is_some_and(outline::is_deleted);
+        let Some(remains) = self.remains.get(&group).filter(|_| is_deleted) else { return Ok(false) };
+        self.clear(group, remains.hard_state);
+        self.founders.insert(group, Vec::new());
+        Ok(true)
+    }
+
+    fn former_last(&self, group: GroupId) -> Result<LogId, StorageError> {
+        self.check_alive()?;
+        let is_back = self.founders.contains_key(&group);
+        Ok(self.remains.get(&group).filter(|_| is_back).map_or(LogId::ZERO, |remains| remains.last))
     }
 }
 

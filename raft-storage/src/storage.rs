@@ -1,7 +1,7 @@
 //! The traits of a storage and its readers, and what recovery returns.
 
 pub use raft_core::RecoveredLog;
-use raft_core::{Entries, GroupId, LogIndex, NodeId, Segment, Write};
+use raft_core::{Entries, GroupId, HardState, LogId, LogIndex, NodeId, Segment, Write};
 
 use crate::error::{RecordDamage, StorageError};
 
@@ -103,6 +103,56 @@ pub trait Storage: Send + 'static {
     fn delete(&mut self, group: GroupId) -> Result<bool, StorageError> {
         let _ = group;
         Err(StorageError::engine("delete a group", "this storage does not support it"))
+    }
+
+    /// Like [`delete`](Storage::delete), but keeps the group's term, its vote and the id of its last entry, so that it can
+    /// be [readmitted](Storage::readmit). Until then it counts as deleted, and `delete` makes that final.
+    ///
+    /// A group that is deleted or vacated already stays as it is. By default this is `delete`.
+    ///
+    /// # Errors
+    /// All are final.
+    fn vacate(&mut self, group: GroupId) -> Result<bool, StorageError> {
+        self.delete(group)
+    }
+
+    /// Durably takes back the tombstone of a [vacated](Storage::vacate) group. The group then has its term and its vote,
+    /// an empty log, and an empty list of founders. Returns `false`, and changes nothing, if the group is not vacated.
+    ///
+    /// # Errors
+    /// All are final.
+    fn readmit(&mut self, group: GroupId) -> Result<bool, StorageError> {
+        let _ = group;
+        Ok(false)
+    }
+
+    /// The greatest last entry of the logs that a [readmitted](Storage::readmit) group has had here; [`LogId::ZERO`] for
+    /// any other group. **The core must be told at every start**: see [`raft_core::Raft::having_deleted`].
+    ///
+    /// # Errors
+    /// The storage is poisoned, or the stored value is damaged.
+    fn former_last(&self, group: GroupId) -> Result<LogId, StorageError> {
+        let _ = group;
+        Ok(LogId::ZERO)
+    }
+}
+
+/// What a store keeps of a [vacated](Storage::vacate) group.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Remains {
+    pub(crate) hard_state: HardState,
+    pub(crate) last: LogId,
+}
+
+impl Remains {
+    /// Those of a group in `storage`; `None` if it is deleted or vacated already.
+    pub(crate) fn of(storage: &mut impl Storage, group: GroupId) -> Result<Option<Remains>, StorageError> {
+        let log = match storage.recover(group) {
+            Err(StorageError::Deleted { .. }) => return Ok(None),
+            log => log?,
+        };
+        // A group that has returned may not have caught up with its former log.
+        Ok(Some(Remains { hard_state: log.hard_state, last: log.last().max(storage.former_last(group)?) }))
     }
 }
 

@@ -4,7 +4,7 @@ use std::fmt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use raft_core::{Entries, GroupId, LogIndex, NodeId, Write};
+use raft_core::{Entries, GroupId, LogId, LogIndex, NodeId, Write};
 
 use crate::error::StorageError;
 use crate::journal::{self, JournalOptions, JournalReader, JournalStorage};
@@ -236,6 +236,18 @@ impl Storage for Store {
 
     fn delete(&mut self, group: GroupId) -> Result<bool, StorageError> {
         either!(self, store => store.delete(group))
+    }
+
+    fn vacate(&mut self, group: GroupId) -> Result<bool, StorageError> {
+        either!(self, store => store.vacate(group))
+    }
+
+    fn readmit(&mut self, group: GroupId) -> Result<bool, StorageError> {
+        either!(self, store => store.readmit(group))
+    }
+
+    fn former_last(&self, group: GroupId) -> Result<LogId, StorageError> {
+        either!(self, store => store.former_last(group))
     }
 }
 

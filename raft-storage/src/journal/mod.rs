@@ -23,7 +23,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use parking_lot::{Mutex, RwLock};
-use raft_core::{GroupId, LogIndex, NodeId, Write};
+use raft_core::{GroupId, HardState, LogId, LogIndex, NodeId, Write};
 use rand::TryRngCore;
 use rand::rngs::OsRng;
 
@@ -42,7 +42,7 @@ use crate::mark::{self, IfShort, MarkFile, Position};
 use crate::metrics::StorageMetrics;
 use crate::outline;
 use crate::rocks::{self, Identity, KnownPeers, Options, RocksStorage, check_exists, create_log_dir, has_database};
-use crate::storage::{RecoveredLog, Storage};
+use crate::storage::{RecoveredLog, Remains, Storage};
 
 /// Subdirectory of the [`RocksStorage`] that holds what is rarely written.
 pub(crate) const META: &str = "meta";
@@ -344,6 +344,34 @@ impl JournalStorage {
         Ok(())
     }
 
+    /// Deletes a group, and keeps its `remains` if there are any. Returns `false` if the group is unknown.
+    fn erase(&mut self, group: GroupId, remains: Option<Remains>) -> Result<bool, StorageError> {
+        self.meta.poison().check()?;
+        let log = self.logs.get(&group);
+        if log.is_some_and(|log| !outline::is_deleted(log)) {
+            // `meta` deletes only groups that it knows.
+            self.meta.know(group);
+        }
+        let deleted = self.meta.erase(group, remains)?;
+        if deleted {
+            self.index.write().forget(group);
+            self.logs.insert(group, outline::deleted());
+            self.retire();
+        }
+        Ok(deleted)
+    }
+
+    /// Writes a frame that replaces what older frames have of a deleted group by an empty log and this hard state.
+    fn write_return(&mut self, group: GroupId, hard_state: HardState) -> Result<(), StorageError> {
+        if self.is_short() {
+            return Err(StorageError::engine("let a group return", "the journal lacks its end"));
+        }
+        self.logs.insert(group, RecoveredLog { hard_state, ..RecoveredLog::default() });
+        let mut body = Parts::default();
+        record::put_return(&mut body, group, hard_state);
+        self.commit(&mut body).map(drop)
+    }
+
     /// Makes a frame with this body durable. Returns the number of its segment, the offset of the body in there, and the size of the frame.
     fn commit(&mut self, body: &mut Parts) -> Result<(u64, u64, u64), StorageError> {
         let is_full = self.active.at + frame::size(body.len()) as u64 > self.active.file.capacity;
@@ -566,19 +594,23 @@ impl Storage for JournalStorage {
     }
 
     fn delete(&mut self, group: GroupId) -> Result<bool, StorageError> {
-        self.meta.poison().check()?;
-        let log = self.logs.get(&group);
-        if log.is_some_and(|log| !outline::is_deleted(log)) {
-            // `meta` deletes only groups that it knows.
-            self.meta.know(group);
-        }
-        let deleted = self.meta.delete(group)?;
-        if deleted {
-            self.index.write().forget(group);
-            self.logs.insert(group, outline::deleted());
-            self.retire();
-        }
-        Ok(deleted)
+        self.erase(group, None)
+    }
+
+    fn vacate(&mut self, group: GroupId) -> Result<bool, StorageError> {
+        let Some(remains) = Remains::of(self, group)? else { return Ok(true) };
+        self.erase(group, Some(remains))
+    }
+
+    fn readmit(&mut self, group: GroupId) -> Result<bool, StorageError> {
+        let Some(remains) = self.meta.remains(group)? else { return Ok(false) };
+        // The frame comes first. After a crash in between, `meta` still has the tombstone, and the frame is ignored.
+        self.write_return(group, remains.hard_state).inspect_err(|error| self.meta.poison().by(error))?;
+        self.meta.revive(group, remains).map(|()| true)
+    }
+
+    fn former_last(&self, group: GroupId) -> Result<LogId, StorageError> {
+        self.meta.former_last(group)
     }
 }
 

@@ -87,6 +87,16 @@ pub(super) fn put_write(body: &mut Parts, group: GroupId, write: &Write, replace
     }
 }
 
+/// Appends a write that leaves a group with this hard state, and with an empty log that begins at index 1.
+pub(super) fn put_return(body: &mut Parts, group: GroupId, hard_state: HardState) {
+    body.put(&[WRITE]);
+    body.put(&group.0.to_be_bytes());
+    body.put(&[HARD_STATE | START | REPLACED]);
+    put_hard_state(body, hard_state);
+    put_start(body, LogId::ZERO, None);
+    body.put(&0_u32.to_be_bytes());
+}
+
 /// Appends the checkpoint of a group.
 pub(super) fn put_checkpoint(body: &mut Parts, group: GroupId, log: &RecoveredLog) {
     body.put(&[CHECKPOINT]);

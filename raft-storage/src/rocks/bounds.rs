@@ -26,6 +26,9 @@ impl Cut {
 
 /// Invariants: each cut [follows](Cut::follows) the one before it. A key that is out of bounds stays so for ever, and no
 /// record is written under such a key. So whoever goes by an old copy keeps too much, but never too little.
+///
+/// The exception is a group that [returns](super::vacated), whose new generations are within bounds again. That does no
+/// harm: a compaction takes its copy after it has chosen its files.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Bounds {
     /// The index under which the first record of the log is stored, or will be.

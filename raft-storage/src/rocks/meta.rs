@@ -18,6 +18,8 @@ pub(crate) const FORMAT_WITHOUT_RECORDS: u32 = 1;
 const VALUE_FORMAT: u8 = 1;
 /// Format of the start of a log.
 const START_FORMAT: u8 = 2;
+/// Format of [`Founders::Returned`].
+const RETURNED_FORMAT: u8 = 2;
 const CRC: usize = 4;
 
 /// The last byte of a key in the column family `meta`.
@@ -142,20 +144,36 @@ pub(crate) fn decode_hard_state(key: &[u8], group: GroupId, value: &[u8]) -> Res
     Ok(HardState { current_term, voted_for })
 }
 
-pub(crate) fn encode_founders(key: &Key, founders: &[NodeId]) -> Vec<u8> {
-    let ids = founders.iter().flat_map(|id| id.0.to_be_bytes());
-    seal(key, std::iter::once(VALUE_FORMAT).chain(ids).collect())
+/// How a group has begun on this node.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Founders {
+    /// With these voters; with none if the node has joined.
+    Voters(Vec<NodeId>),
+    /// The node has joined, and has deleted an earlier log of the group that ended with this entry.
+    Returned(LogId),
 }
 
-pub(crate) fn decode_founders(key: &[u8], group: GroupId, value: &[u8]) -> Result<Vec<NodeId>, StorageError> {
+pub(crate) fn encode_founders(key: &Key, founders: &Founders) -> Vec<u8> {
+    let (format, numbers) = match founders {
+        Founders::Voters(voters) => (VALUE_FORMAT, voters.iter().map(|id| id.0).collect()),
+        Founders::Returned(last) => (RETURNED_FORMAT, vec![last.index.0, last.term.0]),
+    };
+    seal(key, std::iter::once(format).chain(numbers.into_iter().flat_map(u64::to_be_bytes)).collect())
+}
+
+pub(crate) fn decode_founders(key: &[u8], group: GroupId, value: &[u8]) -> Result<Founders, StorageError> {
     let place = &format!("group {group}: the founders");
     let mut fields = Fields { rest: unseal(key, value, place)?, place };
-    fields.format()?;
-    let mut founders = Vec::new();
-    while fields.end().is_err() {
-        founders.push(NodeId(fields.u64()?));
+    if fields.format_up_to(RETURNED_FORMAT)? == RETURNED_FORMAT {
+        let index = LogIndex(fields.u64()?);
+        let last = LogId::new(Term(fields.u64()?), index);
+        return fields.end().map(|()| Founders::Returned(last));
     }
-    Ok(founders)
+    let mut voters = Vec::new();
+    while fields.end().is_err() {
+        voters.push(NodeId(fields.u64()?));
+    }
+    Ok(Founders::Voters(voters))
 }
 
 /// The incarnations of other nodes, by node.
@@ -367,6 +385,18 @@ mod tests {
             [&[2][..], &7u64.to_be_bytes(), &3u64.to_be_bytes(), &99u32.to_be_bytes(), &4u64.to_be_bytes()].concat()
         );
         assert_eq!(value[29..value.len() - CRC], [&[1][..], &[0; 20]].concat(), "an empty membership");
+    }
+
+    /// Versions up to 0.3.0 read only format 1, and would vote without regard to the former log.
+    #[test]
+    fn only_a_group_that_has_returned_has_founders_in_a_new_format() {
+        let key = key(GROUP, Tag::Founders);
+        let returned = Founders::Returned(LogId::new(Term(3), LogIndex(7)));
+        for (founders, format) in [(Founders::Voters(vec![NodeId(7), NodeId(3)]), 1), (returned, 2)] {
+            let value = encode_founders(&key, &founders);
+            assert_eq!(value[..value.len() - CRC], [&[format], [7, 3].map(u64::to_be_bytes).as_flattened()].concat());
+            assert_eq!(decode_founders(&key, GROUP, &value).unwrap(), founders);
+        }
     }
 
     #[test]

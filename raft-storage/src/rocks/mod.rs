@@ -22,6 +22,7 @@ mod record;
 mod scan;
 mod scrub;
 mod torn;
+mod vacated;
 mod waste;
 
 use std::collections::BTreeMap;
@@ -31,11 +32,10 @@ use std::sync::{Arc, OnceLock};
 use std::time::Instant;
 
 use parking_lot::Mutex;
-use raft_core::{GroupId, NodeId, Write};
+use raft_core::{GroupId, LogId, NodeId, Write};
 use rocksdb::{ColumnFamily, DB, DBRawIterator, ErrorKind, ReadOptions, WriteOptions};
 
 use begun::Begun;
-use bounds::Bounds;
 use buffer::Buffer;
 use catalog::Catalog;
 use changes::{Changes, Head};
@@ -44,6 +44,7 @@ use extent::ManifestEnd;
 pub(crate) use extent::check_exists;
 pub use framing::{FramingError, check_framing};
 pub use manifest::ingested_paths;
+use meta::Founders;
 pub use meta::Identity;
 pub(crate) use open::{create_dir, create_log_dir, has_database, room, sync_parent};
 pub use options::Options;
@@ -60,7 +61,7 @@ use crate::fold::Effect;
 use crate::mark::{self, IfShort, Mark, MarkFile, Marker, Position};
 use crate::metrics::StorageMetrics;
 use crate::outline;
-use crate::storage::{RecoveredLog, Storage};
+use crate::storage::{RecoveredLog, Remains, Storage};
 
 /// Column family of the entries.
 const RECORDS: &str = rocksdb::DEFAULT_COLUMN_FAMILY_NAME;
@@ -237,10 +238,11 @@ impl RocksStorage {
     /// # Errors
     /// The storage is poisoned, or the stored founders are damaged.
     pub fn founders(&self, group: GroupId) -> Result<Option<Vec<NodeId>>, StorageError> {
-        self.poison.check()?;
-        let key = meta::key(group, meta::Tag::Founders);
-        let found = self.db.get_cf(column(&self.db, META)?, key).map_err(|error| read_error("the founders", error))?;
-        found.map(|value| meta::decode_founders(&key, group, &value)).transpose()
+        let stored = self.stored_founders(group)?.filter(|_| self.check_there(group).is_ok());
+        Ok(stored.map(|founders| match founders {
+            Founders::Voters(voters) => voters,
+            Founders::Returned(_) => Vec::new(),
+        }))
     }
 
     /// The incarnations by which a group knows its other nodes. If a change to them cannot be written, the whole
@@ -274,8 +276,9 @@ impl RocksStorage {
             Some(found) if found == voters => Ok(()),
             Some(found) => Err(StorageError::WrongFounders { dir: self.dir.clone(), expected: voters.to_vec(), found }),
             None => {
+                let value = meta::encode_founders(&key, &Founders::Voters(voters.to_vec()));
                 self.db
-                    .put_cf_opt(column(&self.db, META)?, key, meta::encode_founders(&key, voters), &self.synced)
+                    .put_cf_opt(column(&self.db, META)?, key, value, &self.synced)
                     .map_err(|error| StorageError::engine("write the founders", error))
                     .inspect_err(|error| self.poison.by(error))?;
                 self.groups.entry(group).or_default();
@@ -417,19 +420,24 @@ impl Storage for RocksStorage {
     }
 
     fn delete(&mut self, group: GroupId) -> Result<bool, StorageError> {
-        self.poison.check()?;
-        let Some(state) = self.groups.get_mut(&group) else { return Ok(false) };
-        let batch = changes::deletion(column(&self.db, META)?, group);
-        self.db
-            .write_opt(batch, &self.synced)
-            .map_err(|error| StorageError::engine("delete a group", error))
-            .inspect_err(|error| self.poison.by(error))?;
-        state.positions.clear(&mut self.head.ledger);
-        *state = GroupState { outline: outline::deleted(), bounds: Bounds::NOTHING, ..GroupState::default() };
-        self.catalog.publish(group, state);
-        self.begun.forget(group);
-        self.purger.offer(&mut self.head.ledger, self.head.generation);
-        Ok(true)
+        self.erase(group, None)
+    }
+
+    fn vacate(&mut self, group: GroupId) -> Result<bool, StorageError> {
+        let Some(remains) = Remains::of(self, group)? else { return Ok(true) };
+        self.erase(group, Some(remains))
+    }
+
+    fn readmit(&mut self, group: GroupId) -> Result<bool, StorageError> {
+        let Some(remains) = self.remains(group)? else { return Ok(false) };
+        self.revive(group, remains).map(|()| true)
+    }
+
+    fn former_last(&self, group: GroupId) -> Result<LogId, StorageError> {
+        match self.stored_founders(group)? {
+            Some(Founders::Returned(last)) => Ok(last),
+            Some(Founders::Voters(_)) | None => Ok(LogId::ZERO),
+        }
     }
 }
 

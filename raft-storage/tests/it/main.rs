@@ -18,6 +18,7 @@ mod mark;
 mod model;
 mod space;
 mod upgrade;
+mod vacating;
 mod waiting;
 
 use std::collections::BTreeSet;
