@@ -45,7 +45,7 @@ pub use base::state::RaftState;
 pub use base::timings::{Stage, StageTimes, Timings};
 pub use event_loop::control::GroupStatus;
 pub use handle::Raft;
-pub use node::backup::{Backup, back_up};
+pub use node::backup::{Backup, back_up, back_up_group};
 pub use node::builder::Builder;
 pub use node::node_builder::NodeBuilder;
 pub use node::recover::Survivor;

@@ -135,12 +135,13 @@ impl StartError {
 #[non_exhaustive]
 pub enum GroupError {
     /// The group is open on this node, or being opened, or being stopped: wait for its end ([`Raft::stopped`](crate::Raft::stopped)).
-    #[error("group {group} is open already")]
+    /// Or it was to be founded from a state, and is on the disk.
+    #[error("group {group} is open already, or exists where a new one is needed")]
     Exists {
         /// Id of the group.
         group: GroupId,
     },
-    /// The group is not open on this node.
+    /// The group is not open on this node. Or it was to be deleted or recovered, and is not on the disk.
     #[error("group {group} is not open on this node")]
     Unknown {
         /// Id of the group.

@@ -606,6 +606,11 @@ impl<T: Transport> Host<T> {
         Ok(())
     }
 
+    /// Random number of the data directory.
+    pub(crate) fn incarnation(&self) -> u128 {
+        self.tools.incarnation
+    }
+
     /// The groups that will be opened have these limits together.
     pub(crate) fn share(&mut self, budgets: Budgets) {
         self.budgets = Some(budgets);

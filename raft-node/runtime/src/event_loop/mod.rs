@@ -11,5 +11,6 @@ pub(crate) mod host;
 pub(crate) mod open;
 pub(crate) mod outbox;
 pub(crate) mod ports;
+pub(crate) mod seed;
 pub(crate) mod wiring;
 pub(crate) mod yielding;

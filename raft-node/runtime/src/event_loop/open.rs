@@ -23,6 +23,7 @@ use super::group::Group;
 use super::handover::Handover;
 use super::held::Held;
 use super::ports::GroupState;
+use super::seed;
 use crate::base::advice::Advice;
 use crate::base::cancel::CallOff;
 use crate::base::clock::Clock;
@@ -48,11 +49,12 @@ use crate::snapshot::policy::{Ledger, SnapshotPolicy};
 use crate::snapshot::rate_limiter::RateLimiter;
 use crate::snapshot::writers::{self, Shelf};
 use crate::workers::applier::{self, Applier, Progress};
+use crate::workers::chores::{Answer, Chore, Deletion, Found};
 use crate::workers::digest_file::DigestFile;
 use crate::workers::inbox::{Inbox, News};
 use crate::workers::pool::Pool;
 use crate::workers::shutdown::Farewell;
-use crate::workers::writer::{Begin, Found, Open, Order};
+use crate::workers::writer::{Begin, Open, Order};
 
 /// What opening a group needs of its node. Only the node's own tasks may hold it, because its senders keep the node's
 /// threads alive.
@@ -103,6 +105,8 @@ pub(crate) struct Plan {
     pub(crate) config: Config,
     pub(crate) begin: Begin,
     pub(crate) policy: SnapshotPolicy,
+    /// Addresses of founders, where the node's configuration has none.
+    pub(crate) addresses: Addresses,
     /// The log, for a home group in the built-in storage. That group keeps a digest, and has the founding id.
     pub(crate) home_log: Option<StoreReader>,
 }
@@ -165,6 +169,13 @@ impl Tools {
         self.clock.now()
     }
 
+    /// Has the writer do a chore for a group that is not open. Blocks until that is done.
+    pub(crate) fn chore<T>(&self, group: GroupId, chore: impl FnOnce(Answer<T>) -> Chore) -> Result<T, StartError> {
+        let (answer, outcome) = mpsc::channel();
+        self.writer.send(Order::Chore(group, chore(answer))).map_err(|_| StartError::Died)?;
+        Ok(outcome.recv().map_err(|_| StartError::Died)??)
+    }
+
     /// What connects a handle with the group that has the state `own` and these channels.
     fn links(
         &self,
@@ -198,18 +209,21 @@ pub(crate) fn open<M: StateMachine>(
     mut machine: M,
     plan: Plan,
 ) -> Result<Opened, StartError> {
-    let Plan { mut config, begin, policy, home_log } = plan;
+    let Plan { mut config, begin, policy, mut addresses, home_log } = plan;
     let life = reservation.life;
     check_room(&config, tools.room)?;
     // Checks the settings before `find` stores the founders: the next attempt may name others.
     Core::new(config.clone(), Recovered::fresh(Membership::default()), tools.now())?;
-    let Found { log, founders: pinned } = find(tools, life.group, begin)?;
+    let found = find(tools, life.group, begin)?;
+    check_emptied(&machine, &found, life.group)?;
+    let Found { log, founders: pinned, former_last } = found;
+    addresses.extend(tools.configured.iter().map(|(id, address)| (*id, address.clone())));
     config.identity = identity(&pinned, tools.incarnation);
     if tools.address.is_some() && log.last_index == LogIndex::ZERO {
-        warn_of_unreachable(tools, life.group, &pinned);
+        warn_of_unreachable(tools.id, life.group, &pinned, &addresses);
     }
-    let founders = member::founders(&pinned, &tools.configured);
-    let directory = open_directory(tools.data_dir.as_deref(), life.group, tools.limiter.clone())?;
+    let founders = member::founders(&pinned, &addresses);
+    let directory = open_settled(tools, life.group, &log)?;
     let wanted = Wanted::at_start(tools.id, &log, &founders);
     let restored = restore(&mut machine, &log, directory.as_deref(), wanted, &tools.call_off)?;
     let state = state_of(machine.applied(), &log, restored.as_ref(), &founders);
@@ -223,7 +237,7 @@ pub(crate) fn open<M: StateMachine>(
         applied = %recovered.applied, term = %recovered.hard_state.current_term, "recovered");
     let max_unapplied_bytes = config.max_unapplied_bytes;
     let applied_before = digest.as_ref().map_or(LogId::ZERO, |digest| digest.last_applied());
-    let core = Core::new(config, recovered, tools.now())?.having_applied(applied_before);
+    let core = Core::new(config, recovered, tools.now())?.having_applied(applied_before).having_deleted(former_last);
 
     let metrics = group_metrics(tools, directory.as_deref());
     let (inbox, stager) = (tools.inbox.of(life), machine.stager());
@@ -314,8 +328,20 @@ fn tidy(directory: Option<&Directory>, log: &RecoveredLog, applied: LogIndex) {
     }
 }
 
-fn warn_of_unreachable(tools: &Tools, group: GroupId, founders: &[NodeId]) {
-    for id in founders.iter().filter(|id| **id != tools.id && !tools.configured.contains_key(id)) {
+/// Refuses a machine that has kept its state when its group was vacated. The core would take that for a lost log.
+fn check_emptied(machine: &impl StateMachine, found: &Found, group: GroupId) -> Result<(), StartError> {
+    let has_returned = found.former_last > LogId::ZERO && found.log.last_index == LogIndex::ZERO;
+    // A crash may have come between a leader's snapshot and the first write of the log.
+    let restored = machine.restored().map_or(LogIndex::ZERO, |meta| meta.last.index);
+    if has_returned && machine.applied() > restored {
+        let why = format!("group {group} returns to this node without its log: open it with an empty state machine");
+        return Err(StartError::Setting(why));
+    }
+    Ok(())
+}
+
+fn warn_of_unreachable(own: NodeId, group: GroupId, founders: &[NodeId], addresses: &Addresses) {
+    for id in founders.iter().filter(|id| **id != own && !addresses.contains_key(id)) {
         tracing::warn!(%group, founder = %id, "it is not among the peers with which this node was started, and cannot be reached");
     }
 }
@@ -366,6 +392,18 @@ fn find(tools: &Tools, group: GroupId, begin: Begin) -> Result<Found, StartError
 /// data directory.
 pub(crate) fn identity(founders: &[NodeId], incarnation: u128) -> u64 {
     if founders.is_empty() { identity_of(incarnation) } else { 0 }
+}
+
+/// Opens the snapshots of a group with this `log`, after a founding that a crash has interrupted is completed or undone.
+pub(crate) fn open_settled(
+    tools: &Tools,
+    group: GroupId,
+    log: &RecoveredLog,
+) -> Result<Option<Arc<Directory>>, StartError> {
+    if let Some(data_dir) = &tools.data_dir {
+        seed::settle(&folder(data_dir, group), log.log_start > LogId::ZERO)?;
+    }
+    open_directory(tools.data_dir.as_deref(), group, tools.limiter.clone())
 }
 
 pub(crate) fn open_directory(
@@ -419,12 +457,8 @@ pub(crate) fn folder(data_dir: &Path, group: GroupId) -> PathBuf {
 }
 
 /// Deletes the log and the snapshots of a group that is not open. Blocks until that is done.
-pub(crate) fn delete(tools: &Tools, reservation: &Reservation) -> Result<(), GroupError> {
-    let group = reservation.life.group;
-    let (done, answer) = mpsc::channel();
-    tools.writer.send(Order::Delete(group, done)).map_err(|_| StartError::Died)?;
-    let was_there = answer.recv().map_err(|_| StartError::Died)?.map_err(StartError::from)?;
-    if !was_there {
+pub(crate) fn delete(tools: &Tools, group: GroupId, deletion: Deletion) -> Result<(), GroupError> {
+    if !tools.chore(group, |answer| Chore::Delete(deletion, answer))? {
         return Err(GroupError::Unknown { group });
     }
     tools.doorkeeper.delete(group);
@@ -432,6 +466,7 @@ pub(crate) fn delete(tools: &Tools, reservation: &Reservation) -> Result<(), Gro
     // would be useless.
     if let Some(data_dir) = &tools.data_dir {
         let own = folder(data_dir, group);
+        seed::settle(&own, false).map_err(StartError::from)?;
         delete_snapshots(&own).map_err(|source| StartError::from(SnapshotFileError::Io { path: own, source }))?;
     }
     tracing::info!(%group, "group deleted");

@@ -50,10 +50,20 @@ pub struct Backup {
 /// leaves `<to>.part`, which the next backup to the same file replaces.
 pub fn back_up(data_dir: &Path, to: &Path) -> Result<Option<Backup>, SnapshotFileError> {
     let dir = open::folder(data_dir, GroupId::FIRST);
-    let others = open::other_groups(data_dir).map_err(|source| SnapshotFileError::Io { path: dir.clone(), source })?;
+    let others = open::other_groups(data_dir).map_err(|source| SnapshotFileError::Io { path: dir, source })?;
     if let Some(group) = others.into_iter().min() {
         return Err(SnapshotFileError::OtherGroup { dir: data_dir.to_owned(), group });
     }
+    back_up_group(data_dir, GroupId::FIRST, to)
+}
+
+/// Like [`back_up`], for one group of a [`Node`](crate::Node). [`Node::restore_group`](crate::Node::restore_group) founds a
+/// group from the file.
+///
+/// # Errors
+/// A [`SnapshotFileError`], for example if `to` exists already or the disk is full.
+pub fn back_up_group(data_dir: &Path, group: GroupId, to: &Path) -> Result<Option<Backup>, SnapshotFileError> {
+    let dir = open::folder(data_dir, group);
     let mut tries = 0;
     loop {
         let Some(newest) = newest(&dir)? else { return Ok(None) };

@@ -7,6 +7,7 @@ mod home;
 pub(crate) mod launch;
 pub(crate) mod node_builder;
 pub(crate) mod recover;
+mod refound;
 pub(crate) mod restore;
 mod scrub;
 pub(crate) mod shortfall;

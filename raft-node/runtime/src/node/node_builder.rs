@@ -206,7 +206,8 @@ impl NodeBuilder {
             let home = home.map(|home| home.open(host, &ends)).transpose()?;
             let Ends { requests, address, metrics, stopped, runtime, configured, .. } = ends;
             let opening = Arc::new(Semaphore::new(OPENED_AT_A_TIME));
-            Ok(Node { id, home, requests, address, metrics, stopped, runtime, configured, opening })
+            let incarnation = host.incarnation();
+            Ok(Node { id, incarnation, home, requests, address, metrics, stopped, runtime, configured, opening })
         }))
     }
 

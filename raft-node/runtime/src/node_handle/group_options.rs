@@ -27,6 +27,7 @@ type Tune = Box<dyn FnOnce(&mut Config) + Send>;
 #[must_use = "options do nothing by themselves"]
 pub struct GroupOptions {
     founders: Option<Vec<NodeId>>,
+    addresses: BTreeMap<NodeId, String>,
     join: bool,
     quiesce: bool,
     snapshots: SnapshotPolicy,
@@ -37,6 +38,7 @@ impl Default for GroupOptions {
     fn default() -> Self {
         GroupOptions {
             founders: None,
+            addresses: BTreeMap::new(),
             join: false,
             quiesce: true,
             snapshots: SnapshotPolicy::default(),
@@ -58,17 +60,23 @@ impl GroupOptions {
     /// different founders are separate groups, and refuse each other's entries.
     ///
     /// They are stored when the group is first opened; from then on the membership is in the group's log. Their
-    /// addresses are those of [`NodeBuilder::peers`](crate::NodeBuilder::peers). A node that is not among these peers,
-    /// because it was started later than this one, cannot be a founder: let it [join](Self::join).
+    /// addresses are those of [`NodeBuilder::peers`](crate::NodeBuilder::peers), or else of [`addresses`](Self::addresses).
     pub fn founders(mut self, founders: impl IntoIterator<Item = NodeId>) -> Self {
         self.founders = Some(founders.into_iter().collect());
         self
     }
 
+    /// Gives the addresses of [`founders`](Self::founders) that are not among the node's peers, because they were started
+    /// later than this node. Give them whenever the group is opened.
+    pub fn addresses(mut self, addresses: impl IntoIterator<Item = (NodeId, String)>) -> Self {
+        self.addresses.extend(addresses);
+        self
+    }
+
     /// Whether this node joins an existing group instead of founding it.
     ///
-    /// It then waits until the group's leader is told to add it ([`Raft::change_membership`]). Has no effect when the
-    /// group is opened again.
+    /// It then waits until the group's leader is told to add it ([`Raft::change_membership`]). A group that was
+    /// [vacated](crate::Node::vacate_group) returns only with this. Has no effect on another group that is opened again.
     pub fn join(mut self, join: bool) -> Self {
         self.join = join;
         self
@@ -139,7 +147,7 @@ impl GroupOptions {
             Some(founders) => Begin::Named(in_order(founders)),
             None => Begin::Configured(in_order(configured)),
         };
-        Plan { config, begin, policy: self.snapshots, home_log: None }
+        Plan { config, begin, policy: self.snapshots, addresses: self.addresses, home_log: None }
     }
 }
 

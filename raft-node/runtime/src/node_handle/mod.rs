@@ -17,8 +17,10 @@ use crate::base::error::{Fatal, GroupError, StartError};
 use crate::base::metrics::Metrics;
 use crate::base::request::{Stopped, wait_for_end};
 use crate::event_loop::control::{Asked, Control, GroupStatus};
-use crate::event_loop::open::{self, Plan};
+use crate::event_loop::open::{self, Plan, Tools};
 use crate::handle::Raft;
+use crate::peers::member;
+use crate::workers::chores::Deletion;
 
 /// A running node to which groups can be added. Clones share it; it runs until [`shutdown`](Self::shutdown) is called or something fatal happens,
 /// whether handles are left or not.
@@ -96,6 +98,8 @@ use crate::handle::Raft;
 #[derive(Clone, Debug)]
 pub struct Node {
     pub(crate) id: NodeId,
+    /// Random number of the data directory.
+    pub(crate) incarnation: u128,
     pub(crate) home: Option<Raft>,
     pub(crate) requests: UnboundedSender<Asked>,
     pub(crate) address: Option<SocketAddr>,
@@ -112,6 +116,12 @@ impl Node {
     /// Id of this node.
     pub fn id(&self) -> NodeId {
         self.id
+    }
+
+    /// The identity of this node's data directory, with which it is [added](raft_core::MembershipChange::identity) to a
+    /// group that it joins. A node that has lost its disk has another one.
+    pub fn disk_id(&self) -> u64 {
+        member::identity_of(self.incarnation)
     }
 
     /// The node's [home group](crate::NodeBuilder::home_group), if it has one. Its [`shutdown`](Raft::shutdown) and
@@ -224,29 +234,72 @@ impl Node {
         raft.stopped().await.map_err(GroupError::Failed)
     }
 
-    /// Deletes the log and the snapshots of a group that is not open from this node's disk.
+    /// Deletes the log and the snapshots of a group that is not open from this node's disk, so that the group may return.
     ///
-    /// Files that the state machine keeps elsewhere are left to the caller.
+    /// Files that the state machine keeps elsewhere are left to the caller. Remove the node from the group's members
+    /// first ([`Raft::change_membership`]); otherwise it counts as a member that is down.
     ///
-    /// **This is final.** The node forgets its vote and its acknowledgements in the group, as if its disk had been
-    /// lost. So a group with this id can never be opened on this node again: one that is to begin anew, or to move back
-    /// here, needs another id. Remove the node from the group's members first ([`Raft::change_membership`]); otherwise
-    /// it counts as a member that is down for ever.
+    /// The node keeps its term, its vote and the id of its last entry. To let the group return, open it with an empty
+    /// state machine and [`join(true)`](GroupOptions::join), and add the node as any other. Until the new log is as
+    /// up-to-date as the deleted one, the node does not stand for election, nor vote for a log that is less so.
     ///
     /// Once this future has been polled, the node itself does the work. After a crash or an error, call this again to
-    /// finish the deletion.
+    /// finish the deletion. On a storage of your own that lacks [`vacate`](raft_storage::Storage::vacate), it is final.
     ///
     /// # Errors
     /// [`GroupError::Exists`] if the group is open, or has not quite ended yet: wait for its end ([`Raft::stopped`]).
-    /// [`GroupError::Unknown`] if there is nothing of it on the disk.
+    /// [`GroupError::Unknown`] if it has never been on the disk.
+    pub async fn vacate_group(&self, group: GroupId) -> Result<(), GroupError> {
+        self.delete(group, Deletion::Vacate).await
+    }
+
+    /// Like [`vacate_group`](Self::vacate_group), but **final**: a group with this id can never be opened on this node again.
+    ///
+    /// The exception is a node that is still a member by its own log, beside other voters. These may need it for a
+    /// majority, so the group is only vacated, and the mistake can be undone. A vacated group stays vacated.
+    ///
+    /// # Errors
+    /// As for [`vacate_group`](Self::vacate_group).
     pub async fn delete_group(&self, group: GroupId) -> Result<(), GroupError> {
+        self.delete(group, Deletion::UnlessNeeded(self.id)).await
+    }
+
+    /// Like [`delete_group`](Self::delete_group), but always final, also for a member and for a vacated group. This is for
+    /// a group that ends on all its nodes.
+    ///
+    /// # Errors
+    /// As for [`vacate_group`](Self::vacate_group).
+    pub async fn force_delete_group(&self, group: GroupId) -> Result<(), GroupError> {
+        self.delete(group, Deletion::Final).await
+    }
+
+    async fn delete(&self, group: GroupId, deletion: Deletion) -> Result<(), GroupError> {
+        self.with_closed(vec![group], move |tools| open::delete(tools, group, deletion)).await
+    }
+
+    /// Does blocking `work` on the files of `groups`, which must not be open, and cannot be opened meanwhile.
+    pub(crate) async fn with_closed<T: Send + 'static>(
+        &self,
+        groups: Vec<GroupId>,
+        work: impl FnOnce(&Tools) -> Result<T, GroupError> + Send + 'static,
+    ) -> Result<T, GroupError> {
         let node = self.clone();
-        let deleting = self.runtime.spawn(async move {
-            let (tools, reservation) = node.ask(|reserved| Control::Reserve { group, reserved }).await??;
-            let deleting = node.runtime.spawn_blocking(move || open::delete(&tools, &reservation));
-            deleting.await.unwrap_or(Err(GroupError::ShuttingDown))
+        // A task of the node's runtime, for the same reason as in `create_group`.
+        let working = self.runtime.spawn(async move {
+            let mut reserved = Vec::new();
+            for group in groups {
+                reserved.push(node.ask(|reserved| Control::Reserve { group, reserved }).await??);
+            }
+            // All reservations come with the same tools.
+            let work = move || reserved.first().map_or(Err(GroupError::ShuttingDown), |(tools, _)| work(tools));
+            match node.runtime.spawn_blocking(work).await {
+                Ok(Err(GroupError::Start(StartError::Died))) => Err(GroupError::ShuttingDown),
+                Ok(outcome) => outcome,
+                Err(error) if error.is_panic() => Err(StartError::Restore("it panicked".into()).into()),
+                Err(_) => Err(GroupError::ShuttingDown),
+            }
         });
-        deleting.await.unwrap_or(Err(GroupError::ShuttingDown))
+        working.await.unwrap_or(Err(GroupError::ShuttingDown))
     }
 
     /// Asks the node to stop, with all its groups. It first hands over the groups that it leads.

@@ -9,10 +9,11 @@ use std::time::Instant;
 
 use parking_lot::Mutex;
 use raft_core::{GroupId, Membership, NodeId, Write, WriteSeq};
-use raft_storage::{RecoveredLog, Storage, StorageError};
+use raft_storage::{Storage, StorageError};
 use smallvec::SmallVec;
 use tokio::sync::oneshot;
 
+use super::chores::{Chore, Found};
 use super::inbox::{Guard, Inbox, News};
 use crate::base::durations::Durations;
 use crate::base::error::{Fatal, StartError};
@@ -26,8 +27,7 @@ pub(crate) type Writes = SmallVec<[(Life, Write); 1]>;
 pub(crate) enum Order {
     Write(Writes),
     Open(Open),
-    /// Delete everything of a group. The answer says whether there was anything.
-    Delete(GroupId, Sender<Result<bool, StorageError>>),
+    Chore(GroupId, Chore),
     /// List the groups in the storage.
     List(oneshot::Sender<Vec<GroupId>>),
     /// Change the records of peers by this call, in order with the writes of the log. If it fails, the node stops.
@@ -66,12 +66,6 @@ pub(crate) struct Open {
 /// Bytes of entries at which a batch is complete. After a disk has hung for a while, it must not be given gigabytes in
 /// one piece.
 const MAX_BATCH_BYTES: usize = 64 << 20;
-
-/// What a group's log holds, and the voters with which the group began.
-pub(crate) struct Found {
-    pub(crate) log: RecoveredLog,
-    pub(crate) founders: Vec<NodeId>,
-}
 
 /// Receives the duration of each sync.
 pub(crate) struct Watch {
@@ -184,12 +178,7 @@ fn answer<S: Storage>(storage: &mut S, question: Order) -> Result<(), StorageErr
             drop(found.send(outcome));
             is_found
         }
-        Order::Delete(group, done) => {
-            let outcome = storage.delete(group);
-            let is_deleted = outcome.is_ok();
-            drop(done.send(outcome));
-            is_deleted
-        }
+        Order::Chore(group, chore) => chore.run(storage, group),
         Order::List(list) => {
             drop(list.send(storage.groups()));
             true
@@ -213,14 +202,19 @@ fn report(last: &mut Vec<(Life, WriteSeq)>, inbox: &Inbox) {
 ///
 /// The voters are stored when the group is opened for the first time. From then on, the stored ones count.
 fn look<S: Storage>(storage: &mut S, group: GroupId, begin: &Begin) -> Result<Found, StartError> {
+    // A group that was vacated may only be joined: its founding is long past.
+    if *begin == Begin::Join && storage.readmit(group)? {
+        tracing::info!(%group, "the group returns to this node");
+    }
     let log = storage.recover(group)?;
+    let former_last = storage.former_last(group)?;
     let Some(founders) = storage.founders(group)? else {
         if matches!(begin, Begin::Configured(voters) if voters.len() < 2) && log.last_index == raft_core::LogIndex::ZERO
         {
             return Err(StartError::NoFounders { group });
         }
         storage.pin_founders(group, begin.voters())?;
-        return Ok(Found { log, founders: begin.voters().to_vec() });
+        return Ok(Found { log, founders: begin.voters().to_vec(), former_last });
     };
     // An entry that only changes information about the founders, such as an address, does not count as a change.
     let are_founders = |members: &Membership| members.voters() == founders && members.members() == founders;
@@ -237,13 +231,13 @@ fn look<S: Storage>(storage: &mut S, group: GroupId, begin: &Begin) -> Result<Fo
         // configuration.
         storage.pin_founders(group, begin.voters())?;
     }
-    Ok(Found { log, founders })
+    Ok(Found { log, founders, former_last })
 }
 
 #[cfg(test)]
 pub(crate) mod tests {
     use raft_core::{Entries, EntryKind, HardState, LogIndex, Segment, Term};
-    use raft_storage::{Identity, MemoryReader, MemoryStorage, Options, RocksStorage};
+    use raft_storage::{Identity, MemoryReader, MemoryStorage, Options, RecoveredLog, RocksStorage};
     use tokio::sync::mpsc::UnboundedReceiver;
 
     use super::*;

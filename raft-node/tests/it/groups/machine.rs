@@ -1,10 +1,11 @@
 //! A state machine that holds a set of numbers.
 
 use std::collections::BTreeSet;
+use std::io::{self, Read, Write};
 
 use bytes::BytesMut;
-use raft_core::{Entries, EntryKind, LogIndex};
-use raft_node::{Replies, StateMachine, Work};
+use raft_core::{Entries, EntryKind, LogIndex, SnapshotMeta};
+use raft_node::{Cut, Replies, RestoreError, StateMachine, Work};
 
 /// How a machine behaves when it applies the number 13, unless a variant says otherwise.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -30,11 +31,17 @@ pub(super) struct Numbers {
     applied: LogIndex,
     found: BTreeSet<u64>,
     behaviour: Behaviour,
+    is_durable: bool,
 }
 
 impl Numbers {
     pub(super) fn new(behaviour: Behaviour) -> Self {
         Numbers { behaviour, ..Numbers::default() }
+    }
+
+    /// An empty machine that claims to have a disk of its own.
+    pub(super) fn durable() -> Self {
+        Numbers { is_durable: true, ..Numbers::default() }
     }
 
     pub(super) fn command(number: u64) -> Vec<u8> {
@@ -79,6 +86,21 @@ impl StateMachine for Numbers {
         Ok(())
     }
 
+    fn durable(&mut self) -> Option<LogIndex> {
+        self.is_durable.then_some(self.applied)
+    }
+
+    fn cut(&mut self) -> Result<Option<Box<dyn Cut>>, Self::Error> {
+        Ok(Some(Box::new(Saved(self.found.iter().flat_map(|number| number.to_be_bytes()).collect()))))
+    }
+
+    fn restore(&mut self, meta: &SnapshotMeta, data: &mut dyn Read) -> Result<(), RestoreError<Self::Error>> {
+        let mut bytes = Vec::new();
+        data.read_to_end(&mut bytes)?;
+        (self.applied, self.found) = (meta.last.index, Numbers::answer(&bytes));
+        Ok(())
+    }
+
     fn is_prompt(&self, _: Work<'_>) -> bool {
         matches!(self.behaviour, Behaviour::FailsPromptly | Behaviour::PanicsPromptly)
     }
@@ -89,5 +111,13 @@ impl StateMachine for Numbers {
         }
         self.found.iter().for_each(|number| answer.extend_from_slice(&number.to_be_bytes()));
         Ok(())
+    }
+}
+
+struct Saved(Vec<u8>);
+
+impl Cut for Saved {
+    fn write_to(self: Box<Self>, out: &mut dyn Write) -> io::Result<()> {
+        out.write_all(&self.0)
     }
 }

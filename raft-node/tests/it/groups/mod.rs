@@ -8,6 +8,7 @@ mod home;
 mod lost_disks;
 mod machine;
 mod nodes;
+mod returning;
 pub(crate) mod sleep;
 mod threads;
 

@@ -1,7 +1,7 @@
 //! Three nodes in this process.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use raft_core::{GroupId, NodeId};
@@ -80,10 +80,14 @@ impl Trio {
         &self.nodes[&id]
     }
 
+    pub(super) fn data_dir(&self, id: NodeId) -> PathBuf {
+        self.dir.path().join(format!("node-{id}"))
+    }
+
     pub(super) async fn restart(&mut self, id: NodeId) {
         let node = Node::builder()
             .identity(id, "groups")
-            .data_dir(self.dir.path().join(format!("node-{id}")))
+            .data_dir(self.data_dir(id))
             .listen(self.addresses[&id].parse().expect("an address"))
             .tls(self.tls[&id].clone())
             .peers(self.addresses.clone())

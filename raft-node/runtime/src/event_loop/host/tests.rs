@@ -108,7 +108,7 @@ fn open_as(group: GroupId, host: &mut Host<MemoryTransport>, machine: Leaving) -
     let mut config = defaults::config(NodeId(1), group);
     config.pre_vote = false;
     let begin = Begin::Named(vec![NodeId(1), NodeId(2)]);
-    let plan = Plan { config, begin, policy: SnapshotPolicy::default(), home_log: None };
+    let plan = Plan { config, begin, policy: SnapshotPolicy::default(), addresses: [].into(), home_log: None };
     open::open(&tools, reservation, machine, plan).expect("nothing is wrong with it")
 }
 

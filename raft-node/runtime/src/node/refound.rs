@@ -1,0 +1,160 @@
+//! New groups on a running node that begin with a state: that of a backup, or of another group's stopped copy.
+
+use std::io;
+use std::path::Path;
+use std::time::SystemTime;
+
+use raft_core::{Config, GroupId, LogId, LogIndex, Raft as Core, SnapshotMeta, Term};
+use raft_node_api::{Replies, StateMachine};
+use raft_storage::StorageError;
+
+use super::backup::Backup;
+use crate::base::error::{GroupError, SnapshotFileError, StartError};
+use crate::base::raise::{self, Raise};
+use crate::event_loop::open::{self, Tools, Wanted};
+use crate::event_loop::seed;
+use crate::node_handle::Node;
+use crate::peers::member;
+use crate::snapshot::directory::Directory;
+use crate::snapshot::file::FileReader;
+use crate::workers::chores::{Chore, Found};
+
+impl Node {
+    /// Founds the group `new` on this node's disk, with the state in a [backup](crate::back_up_group) of any group.
+    ///
+    /// This node becomes the only voter. Open the group with an empty state machine and
+    /// [`join(true)`](crate::GroupOptions::join): the machine is restored, the node leads, and others can be added.
+    /// **No other node may found a group with this id.**
+    ///
+    /// The group's term and index come from the clock, and are above those of the backup and of earlier restores. So the
+    /// state machine must take its index from the `meta` of [`restore`](StateMachine::restore), and not from the data.
+    ///
+    /// The group is founded wholly or not at all. After a crash or an error, call this again.
+    ///
+    /// # Errors
+    /// [`GroupError::Exists`] if `new` is open or on the disk, as after an earlier call. [`StartError::Snapshot`] if the
+    /// backup is damaged, or cannot be read or copied.
+    pub async fn restore_group(&self, new: GroupId, backup: &Path) -> Result<Backup, GroupError> {
+        let backup = backup.to_owned();
+        self.with_closed(vec![new], move |tools| {
+            check_new(tools, new)?;
+            Ok(restore(tools, new, &backup)?)
+        })
+        .await
+    }
+
+    /// Founds the group `new` on this node's disk, with all that its stopped copy of the group `old` has. This is for
+    /// when a majority of the voters of `old` is lost for good.
+    ///
+    /// `machine` is the state machine with which `old` would be opened. It is given the whole log, committed or not, and
+    /// must have [snapshots](StateMachine::cut). Then go on as after [`restore_group`](Self::restore_group), with another,
+    /// empty machine. The result names the last entry of `old`.
+    ///
+    /// **What only the other members had is lost**, acknowledged or not, and they are not asked. Choose the copy with
+    /// the newest log, and stop all others. The log of `old` stays on the disk, but do not open `old` again: a machine
+    /// with a disk of its own may keep entries that were never committed there.
+    ///
+    /// # Errors
+    /// [`GroupError::Exists`] names `new` if that is open or on the disk, as after an earlier call, and `old` if that is
+    /// open. [`GroupError::Unknown`] if this node has no entry of `old`. [`GroupError::Start`] if `old` could not be
+    /// opened either, or the machine fails.
+    pub async fn recover_group<M: StateMachine>(
+        &self,
+        old: GroupId,
+        machine: M,
+        new: GroupId,
+    ) -> Result<Backup, GroupError> {
+        if old == new {
+            return Err(StartError::Setting(format!("group {old} must be recovered under another id")).into());
+        }
+        self.with_closed(vec![new, old], move |tools| {
+            check_new(tools, new)?;
+            recover(tools, old, machine, new)
+        })
+        .await
+    }
+}
+
+fn check_new(tools: &Tools, group: GroupId) -> Result<(), GroupError> {
+    if tools.chore(group, Chore::Inspect)?.is_blank() { Ok(()) } else { Err(GroupError::Exists { group }) }
+}
+
+fn restore(tools: &Tools, new: GroupId, backup: &Path) -> Result<Backup, StartError> {
+    // The copy would notice damage, too, but its error would name the new file.
+    FileReader::open_backup(backup)?.check_rest()?;
+    let data = FileReader::open_backup(backup)?;
+    let last = data.header.meta.last;
+    let mut data = tools.call_off.watch(data);
+    let bytes = found(tools, new, last.term, last.index, |out| io::copy(&mut data, out).map(drop))?;
+    Ok(Backup { last, bytes })
+}
+
+fn recover<M: StateMachine>(tools: &Tools, old: GroupId, mut machine: M, new: GroupId) -> Result<Backup, GroupError> {
+    let Found { log, founders, .. } = tools.chore(old, Chore::Inspect)?;
+    if log.last_index == LogIndex::ZERO {
+        return Err(GroupError::Unknown { group: old });
+    }
+    let directory = open::open_settled(tools, old, &log)?;
+    let restored = open::restore(&mut machine, &log, directory.as_deref(), Wanted::AllThereIs, &tools.call_off)?;
+    let recovered = log.into_recovered(member::founders(&founders, &tools.configured), machine.applied(), restored);
+    // The core checks the state against the log, and finds where both together end.
+    let status = Core::new(Config::new(tools.id, 0), recovered, tools.now()).map_err(StartError::from)?.status();
+    let last = status.last_log;
+    apply_up_to(tools, old, &mut machine, last.index)?;
+    let cut = machine.cut().map_err(|error| StartError::StateMachine(error.into()))?;
+    let cut = cut.ok_or_else(|| StartError::Restore("it takes no snapshots".into()))?;
+    let state = |out: &mut dyn io::Write| cut.write_to(&mut tools.call_off.watch(out));
+    Ok(Backup { last, bytes: found(tools, new, status.current_term, last.index, state)? })
+}
+
+fn apply_up_to(
+    tools: &Tools,
+    group: GroupId,
+    machine: &mut impl StateMachine,
+    last: LogIndex,
+) -> Result<(), StartError> {
+    let mut applied = machine.applied();
+    while applied < last {
+        if tools.call_off.is_called() {
+            return Err(StartError::Died);
+        }
+        let first = applied.next();
+        let entries = tools.chore(group, |answer| Chore::Read(first, answer))?;
+        applied = entries.last_index().ok_or(StorageError::Gap { group, expected: first, found: LogIndex::ZERO })?;
+        machine.apply(&entries, &mut Replies::new(false)).map_err(|error| StartError::StateMachine(error.into()))?;
+    }
+    Ok(())
+}
+
+/// Makes this node the only voter of a `group` that begins with the `state` of a group which had reached this `term` and
+/// `index`. Returns the size of the snapshot.
+fn found(
+    tools: &Tools,
+    group: GroupId,
+    term: Term,
+    index: LogIndex,
+    state: impl FnOnce(&mut dyn io::Write) -> io::Result<()>,
+) -> Result<u64, StartError> {
+    let data_dir = tools.data_dir.as_deref().ok_or(StartError::Missing("data_dir"))?;
+    // Clients may know sessions and indices that the former group had, and this state lacks.
+    let last = LogId::new(raise::term(term, SystemTime::now()), Raise::as_of_now().index(index));
+    let own = open::folder(data_dir, group);
+    if last.term > Term::MAX || last.index >= LogIndex::MAX {
+        let source = io::Error::new(io::ErrorKind::InvalidData, "no term or no index is left above those of the state");
+        return Err(SnapshotFileError::Io { path: own, source }.into());
+    }
+    let identity = open::identity(&[], tools.incarnation);
+    let membership = member::founders(&[tools.id], &tools.configured).with_identity(tools.id, identity);
+    let start = SnapshotMeta { last, membership };
+
+    // This creates the group's folder durably.
+    drop(open::open_directory(Some(data_dir), group, tools.limiter.clone())?);
+    seed::settle(&own, false)?;
+    let seeds = Directory::open(&seed::folder(&own), group, tools.limiter.clone())?;
+    let bytes = seeds.make(start.clone(), |file| state(file))?.size;
+    drop(seeds);
+    tools.chore(group, |answer| Chore::BeginAfter(start, answer))?;
+    seed::settle(&own, true)?;
+    tracing::info!(%group, %last, "group founded from a state, with this node as its only voter");
+    Ok(bytes)
+}
