@@ -99,14 +99,14 @@ impl Client {
     /// While no node with a leader answers, the user's `addresses` are asked anew who is there: all the nodes that the
     /// client knows may have been replaced.
     pub async fn follow_members(self, addresses: Vec<String>, cluster: String) {
+        let mut unidentified = addresses.clone();
         loop {
-            self.identify_all(&addresses, &cluster).await;
-            loop {
-                sleep(ASKED_EVERY).await;
-                if !self.learn_from_preferred().await {
-                    break;
-                }
+            unidentified = self.identify_all(unidentified, &cluster).await;
+            sleep(ASKED_EVERY).await;
+            if self.learn_from_preferred().await {
+                continue;
             }
+            unidentified.clone_from(&addresses);
             let answers = self.status_of_all().await;
             if let Some(status) = answers.values().flatten().find(|status| is_current(status)) {
                 self.inner.contact.set(status.node);
@@ -150,15 +150,21 @@ impl Client {
         Err(NotFound { why, is_final: true })
     }
 
-    async fn identify_all(&self, addresses: &[String], cluster: &str) {
+    /// Returns the `addresses` at which no node was found.
+    async fn identify_all(&self, mut addresses: Vec<String>, cluster: &str) -> Vec<String> {
         let mut asked = JoinSet::new();
-        for address in addresses {
+        for address in &addresses {
             let (client, cluster, address) = (self.clone(), cluster.to_owned(), address.clone());
-            asked.spawn(async move { client.identify(&address, &cluster).await.is_ok() });
+            asked.spawn(async move { client.identify(&address, &cluster).await.map(|_| address) });
         }
         // A name server may be silent for long.
         let end = Span::from_now(2 * self.inner.attempt_timeout).end;
-        while let Ok(Some(_)) = timeout_at(end, asked.join_next()).await {}
+        while let Ok(Some(ended)) = timeout_at(end, asked.join_next()).await {
+            if let Ok(Ok(found)) = ended {
+                addresses.retain(|address| *address != found);
+            }
+        }
+        addresses
     }
 
     /// Learns the members from the node that requests go to. Returns whether that node is [current](is_current).
