@@ -7,6 +7,7 @@ mod faults;
 mod groups;
 mod leadership;
 mod remote;
+mod remote_queries;
 mod stored_time;
 mod time;
 mod wrong_clocks;

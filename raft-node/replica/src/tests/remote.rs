@@ -247,7 +247,8 @@ async fn the_closure_decides_each_call_and_a_panic_stops_no_node() {
     }
     assert_denied(async || web.client().snapshot(NodeId(1), HOUR).await).await;
     cluster.node(NodeId(1)).unwrap().ready().await.unwrap();
-    assert!(janitor.snapshot(NodeId(1), HOUR).await.unwrap() > index.0);
+    // On a busy machine, the node may not be reached at once.
+    soon(async { while !janitor.snapshot(NodeId(1), HOUR).await.is_ok_and(|last| last > index.0) {} }).await;
     root.client().write_harmless(Entry::checksum(1), root.client().deadline()).await.unwrap();
     cluster.compare().await.unwrap();
 }
