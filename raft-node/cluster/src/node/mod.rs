@@ -24,6 +24,7 @@ use raft_core::NodeId;
 use raft_net::TlsIdentity;
 use raft_net::founding::Stated;
 use raft_node_api::StateMachine;
+use raft_node_api::protocol::Response;
 use raft_node_client::Dialler;
 use raft_node_runtime::layout::Layout;
 use raft_node_runtime::server::{Service, ServiceLimits};
@@ -121,6 +122,10 @@ impl ClusterNode {
         let mut builder = builder.identity(*id, cluster).data_dir(data_dir).renewed_tls(tls.clone());
         if self.repair.joins() {
             builder = builder.join(true);
+        }
+        if builder.has_other_groups() {
+            // Until its groups are open, the node must not tell clients that there are none.
+            self.resolve_with(|_, _| Err(Response::NotLeader { hint: None }));
         }
         #[cfg(feature = "monitoring")]
         let priority = builder.config()?.priority;

@@ -158,6 +158,12 @@ impl<M: StateMachine> Builder<M> {
         Builder { machine: home, start, is_unreachable, is_forced, has_other_groups: true, options, clients, scrub }
     }
 
+    /// Whether the builder has come from [`with_home`](Self::with_home).
+    #[doc(hidden)]
+    pub fn has_other_groups(&self) -> bool {
+        self.has_other_groups
+    }
+
     /// Lets other nodes connect to the [service](Self::serve_clients), with their own certificates. For `Replica` and the program.
     #[doc(hidden)]
     pub fn accept_forwarding(mut self) -> Self {
