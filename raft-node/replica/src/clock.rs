@@ -6,6 +6,7 @@
 mod estimate;
 mod round;
 
+use std::sync::OnceLock;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use bytes::Bytes;
@@ -20,8 +21,7 @@ use tokio::time::timeout_at;
 
 use self::estimate::Estimate;
 pub(super) use self::estimate::Standing;
-use self::round::Reading;
-pub(super) use self::round::Round;
+pub(super) use self::round::{Reading, Round, TOLERANCE};
 use super::error::ReplicaError;
 use super::format::Entry;
 use super::stamp;
@@ -38,6 +38,8 @@ pub(super) struct Clock {
     pub(super) wanted: Notify,
     /// Why the time is not on yet.
     pub(super) obstacle: Mutex<String>,
+    /// Changes when the clock of any node has jumped. Only on a node whose groups beside the home group use the time.
+    pub(super) jumps: OnceLock<watch::Receiver<()>>,
 }
 
 /// What the state machine has reported last.
@@ -64,6 +66,8 @@ struct Source {
     /// Nanoseconds that a test adds to the system's clock.
     offset: i128,
     estimate: Estimate,
+    /// Whether a stamp was asked for since [`Clock::take_demand`].
+    is_in_demand: bool,
 }
 
 impl Source {
@@ -90,6 +94,7 @@ impl Clock {
             schedule: watch::Sender::default(),
             wanted: Notify::new(),
             obstacle: Mutex::new("no leader has confirmed who the members are".to_owned()),
+            jumps: OnceLock::new(),
         }
     }
 
@@ -100,8 +105,16 @@ impl Clock {
 
     /// The time for a stamp. If there is none, the voters are asked at once.
     pub(super) fn now(&self) -> Result<Duration, Unheard> {
-        let time = self.source.lock().stamp();
+        let mut source = self.source.lock();
+        source.is_in_demand = true;
+        let time = source.stamp();
+        drop(source);
         time.ok_or(Unheard).inspect_err(|_| self.wanted.notify_one())
+    }
+
+    /// Whether [`now`](Self::now) was called since the last call of this.
+    pub(super) fn take_demand(&self) -> bool {
+        std::mem::take(&mut self.source.lock().is_in_demand)
     }
 
     /// Whether stamps wait only for a confirmation of the last hearing, which the answers of any majority give.
@@ -191,9 +204,14 @@ impl Clock {
         self.source.lock().offset = offset;
     }
 
-    /// For tests: has the clocks heard again before the next stamp.
+    /// Has the clocks heard again before the next stamp.
     pub(super) fn doubt(&self) {
         self.source.lock().estimate.doubt(Instant::now());
+    }
+
+    #[cfg(test)]
+    pub(super) fn has_recent_hearing(&self) -> bool {
+        self.source.lock().estimate.has_recent_hearing(Instant::now())
     }
 
     /// Has no round count that begins within this time.
@@ -222,7 +240,10 @@ impl Route for Stamping<'_> {
         let Stamping(attempts, clock) = self;
         if clock.stamps() {
             // A follower needs no time: its stamp only tells the leader that the time is on.
-            command = stamp::stamped(clock.now().unwrap_or(NO_TIME), &command);
+            let raft = &attempts.router.raft;
+            let leads = *raft.leader().borrow() == Some(raft.id());
+            let time = if leads { clock.now().ok() } else { clock.source.lock().stamp() };
+            command = stamp::stamped(time.unwrap_or(NO_TIME), &command);
         }
         attempts.ask_leader(&Request::Write { group: attempts.router.raft.group(), command }, self).await
     }

@@ -3,9 +3,10 @@
 use std::fmt;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use raft_core::{Config, GroupId, LogIndex, NodeId};
 use raft_node_cluster::node::ClusterNode;
 use raft_node_cluster::route::{Attempts, Repeat, Router};
@@ -46,6 +47,8 @@ pub(super) struct Node {
     pub(super) config: Config,
     pub(super) host: Arc<ClusterNode>,
     pub(super) metrics_address: Option<SocketAddr>,
+    /// In the home group: the replicas of the node's other groups, whose clocks a test cluster sets.
+    pub(super) other_groups: Mutex<Vec<Weak<Node>>>,
 }
 
 impl Node {
@@ -57,7 +60,25 @@ impl Node {
         config: Config,
     ) -> Self {
         let (sessions, versions) = (Pool::new(), Gate::default());
-        Node { router, shared, sessions, versions, dir, config, host, metrics_address: None }
+        Node {
+            router,
+            shared,
+            sessions,
+            versions,
+            dir,
+            config,
+            host,
+            metrics_address: None,
+            other_groups: Mutex::default(),
+        }
+    }
+
+    /// This replica, and those that are open beside it.
+    pub(super) fn with_other_groups(self: &Arc<Self>) -> Vec<Arc<Node>> {
+        let mut all: Vec<_> = self.other_groups.lock().iter().filter_map(Weak::upgrade).collect();
+        all.retain(|other| other.router.raft.watch().has_changed().is_ok());
+        all.push(self.clone());
+        all
     }
 
     /// Whether the node ends with this replica. A shard's does not.

@@ -54,6 +54,8 @@ impl Shared {
             vec![(APP_VERSION, self.version.into()), (APP_REQUIRED_VERSION, self.events.required_version().into())];
         if self.clock.is_used {
             counters.extend([(APP_USES_TIME, 1), (APP_REQUIRES_TIME, self.clock.is_on().into())]);
+        }
+        if self.clock.is_used || self.clock.jumps.get().is_some() {
             counters.extend(self.clock.counters());
         }
         counters.extend(self.checksums.counters());

@@ -3,6 +3,7 @@
 //! The switch takes one entry. A member may go back to an older program between its answer and that entry, but it then
 //! [stops](super::stamp) at the entry.
 
+pub(super) mod jumps;
 mod listen;
 
 use std::sync::Arc;
@@ -12,7 +13,8 @@ use futures_util::future::join_all;
 use raft_node_cluster::route::{Repeat, Router};
 use raft_node_cluster::status::uses_time;
 use raft_node_runtime::{Raft, RequestError};
-use tokio::time::{sleep, timeout};
+use tokio::sync::watch;
+use tokio::time::sleep;
 
 use super::clock::{Clock, Unheard};
 use super::members::settled;
@@ -22,7 +24,7 @@ use super::{format, stamp};
 
 /// Time between two surveys of the members, while the time is not on.
 const SURVEY_INTERVAL: Duration = Duration::from_millis(500);
-/// The clock may jump, so the leader reads it this often.
+/// The clock may jump, so the leader reads it this often, unless it is told of [`jumps`].
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 /// Least time between two ticks. It limits the cost of a deadline that stays in the past.
 const TICK_INTERVAL: Duration = Duration::from_millis(10);
@@ -90,6 +92,7 @@ async fn try_to_switch_on(router: &Router, shared: &Shared) -> Result<(), String
 async fn meet_deadlines(raft: &Raft, clock: &Clock) {
     let mut leader = raft.leader();
     let mut schedule = clock.schedule();
+    let mut jumps = clock.jumps.get().cloned();
     while leader.wait_for(|leader| *leader == Some(raft.id())).await.is_ok() {
         let deadline = schedule.borrow_and_update().deadline;
         let left = deadline.and_then(|deadline| Some(deadline.saturating_sub(clock.now().ok()?)));
@@ -99,7 +102,23 @@ async fn meet_deadlines(raft: &Raft, clock: &Clock) {
             }
             sleep(TICK_INTERVAL).await;
         } else {
-            let _ = timeout(left.unwrap_or(CHECK_INTERVAL).min(CHECK_INTERVAL), schedule.changed()).await;
+            // A time that is unknown or ahead has to be checked again, too.
+            let may_sleep = jumps.is_some() && (deadline.is_none() || left.is_some() && clock.lead().is_none());
+            let longest = if may_sleep { Duration::MAX } else { CHECK_INTERVAL };
+            tokio::select! {
+                () = sleep(left.unwrap_or(longest).min(longest)) => {}
+                _ = schedule.changed() => {}
+                () = next_jump(jumps.as_mut()) => clock.doubt(),
+            }
         }
     }
+}
+
+async fn next_jump(jumps: Option<&mut watch::Receiver<()>>) {
+    if let Some(jumps) = jumps
+        && jumps.changed().await.is_ok()
+    {
+        return;
+    }
+    std::future::pending::<()>().await;
 }

@@ -168,7 +168,7 @@ impl Estimate {
         Some(Standing::of(round.own.carried_to(now), bounds))
     }
 
-    /// For tests: has the clocks heard again before the next stamp.
+    /// Has the clocks heard again before the next stamp.
     pub(super) fn doubt(&mut self, now: Instant) {
         self.doubted = Some(now);
     }

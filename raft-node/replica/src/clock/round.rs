@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use raft_core::{Membership, NodeId};
 
 /// Clocks that differ by no more than this count as equal.
-pub(super) const TOLERANCE: Duration = Duration::from_millis(250);
+pub(crate) const TOLERANCE: Duration = Duration::from_millis(250);
 
 /// A time since the Unix epoch, and the moment at which it held.
 #[derive(Clone, Copy, Debug)]
@@ -17,7 +17,7 @@ pub(crate) struct Reading {
 
 impl Reading {
     /// The time at a later moment. It goes on by the monotonic clock, which does not jump when a clock is set.
-    pub(super) fn carried_to(self, now: Instant) -> Duration {
+    pub(crate) fn carried_to(self, now: Instant) -> Duration {
         self.time.saturating_add(now.saturating_duration_since(self.at))
     }
 }

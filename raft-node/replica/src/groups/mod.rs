@@ -18,7 +18,7 @@ use raft_node_api::protocol::{Request, Response};
 use raft_node_cluster::node::ClusterNode;
 use raft_node_cluster::route::Router;
 use raft_node_runtime::{GroupError, GroupOptions, StartError};
-use tokio::sync::{Semaphore, oneshot};
+use tokio::sync::{Semaphore, oneshot, watch};
 
 use self::folder::Folder;
 use crate::app::App;
@@ -29,9 +29,9 @@ use crate::machine::Machine;
 pub use crate::opener::Opener;
 use crate::opener::blocking;
 use crate::replicated::{Replicated, State};
-use crate::route;
 use crate::settings::ReplicaSettings;
 use crate::shared::Shared;
+use crate::{route, timekeeper};
 
 /// Most applications that are being opened at a time. Each takes one of the runtime's threads for blocking work.
 const OPENED_AT_A_TIME: usize = 16;
@@ -84,6 +84,12 @@ impl<A: Replicated> Groups<A> {
     pub fn new<H: Replicated>(home: &Replica<H>, settings: GroupSettings<A>) -> Self {
         let home = home.node.clone();
         let node = home.host.node().expect("a replica exists only after its node has started").clone();
+        if A::USES_TIME {
+            let (sender, jumps) = watch::channel(());
+            home.shared.clock.jumps.get_or_init(|| jumps);
+            let (router, shared) = (home.router.clone(), home.shared.clone());
+            home.host.spawn(async move { timekeeper::jumps::watch(&router, &shared.clock, sender).await });
+        }
         let opening = Semaphore::new(OPENED_AT_A_TIME);
         Groups(Arc::new(Inner { home, node, settings: settings.0, opening, busy: Mutex::default() }))
     }
@@ -211,7 +217,11 @@ impl<A: Replicated> Groups<A> {
         let shared = Shared::new(A::VERSION, A::USES_TIME);
         shared.checksums.set_mode(Mode::Replaying);
         shared.feed.keep(self.0.settings.kept_change_bytes);
-        shared.clock.set_offset(self.0.home.shared.clock.offset());
+        let of_home = &self.0.home.shared.clock;
+        shared.clock.set_offset(of_home.offset());
+        if let Some(jumps) = of_home.jumps.get() {
+            shared.clock.jumps.get_or_init(|| jumps.clone());
+        }
         Arc::new(shared)
     }
 
@@ -224,7 +234,11 @@ impl<A: Replicated> Groups<A> {
         let serve = |router| settings.service(router, shared.clone(), state.clone());
         let service = home.host.open_group(group, machine, options, route::policy(settings.timeout), serve).await?;
         let node = Node::new(service.router.clone(), shared, home.host.clone(), home.dir.clone(), home.config.clone());
-        Ok(Replica::new(node, state))
+        let replica = Replica::new(node, state);
+        let mut other_groups = home.other_groups.lock();
+        other_groups.retain(|other| other.strong_count() > 0);
+        other_groups.push(Arc::downgrade(&replica.node));
+        Ok(replica)
     }
 }
 

@@ -1,15 +1,20 @@
 //! The clocks of a test cluster. They count only for the [agreed time](crate::App#time), and not for elections or timeouts.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
-use raft_core::NodeId;
+use futures_util::FutureExt as _;
+use futures_util::future::select_ok;
+use raft_core::{GroupId, NodeId};
 use raft_node_cluster::Miss;
 use raft_node_cluster::route::Repeat;
 
 use super::{TestCluster, TestError};
 use crate::clock::unix_nanos;
+use crate::handle::Node;
 use crate::replicated::Replicated;
+use crate::route::catch_up;
 use crate::timekeeper::NoTick;
 use crate::{ReplicaError, stamp, timekeeper};
 
@@ -34,16 +39,27 @@ impl<A: Replicated> TestCluster<A> {
     /// # Errors
     /// There is no leader, or the time is not on.
     pub async fn advance_time(&mut self, by: Duration) -> Result<(), TestError> {
-        if !A::USES_TIME {
-            return Ok(());
+        let groups: BTreeSet<GroupId> = self
+            .replicas()
+            .filter(|replica| replica.shared.clock.is_used)
+            .map(|replica| replica.router.raft.group())
+            .collect();
+        for group in &groups {
+            // The agreed time may be ahead of the clocks, and the leader must know it to go on from there.
+            catch_up(&mut self.leader_of(*group).await?.router.begin(Repeat::Harmless)).await?;
         }
-        // The agreed time may be ahead of the clocks, and the leader must know it to go on from there.
-        self.leader().await?.ready().await?;
         self.clock_offsets.common += i128::from(stamp::nanos(by));
-        self.running.values().for_each(|node| node.node.shared.clock.advance(by));
+        self.replicas().for_each(|replica| replica.shared.clock.advance(by));
         self.have_clocks_heard();
+        for group in groups {
+            self.tick(group).await?;
+        }
+        Ok(())
+    }
+
+    async fn tick(&self, group: GroupId) -> Result<(), TestError> {
         loop {
-            let leader = self.leader().await?.node;
+            let leader = self.leader_of(group).await?;
             let mut attempts = leader.router.begin(Repeat::Harmless);
             leader.shared.clock.wait_until_on(&attempts).await?;
             loop {
@@ -58,20 +74,42 @@ impl<A: Replicated> TestCluster<A> {
         }
     }
 
+    /// The replicas of all groups, on all nodes that run.
+    fn replicas(&self) -> impl Iterator<Item = Arc<Node>> {
+        self.running.values().flat_map(|home| home.node.with_other_groups())
+    }
+
+    /// Like [`leader`](Self::leader), for any group.
+    async fn leader_of(&self, group: GroupId) -> Result<Arc<Node>, TestError> {
+        loop {
+            let copies = self.connected().flat_map(|home| home.node.with_other_groups());
+            let copies: Vec<_> = copies.filter(|copy| copy.router.raft.group() == group).collect();
+            if copies.is_empty() {
+                return Err(TestError::TooFew);
+            }
+            let asked =
+                copies.iter().map(|copy| async { catch_up(&mut copy.router.begin(Repeat::Harmless)).await }.boxed());
+            let leader = select_ok(asked).await?.0;
+            if let Some(copy) = copies.iter().find(|copy| copy.router.raft.id() == leader) {
+                return Ok(copy.clone());
+            }
+        }
+    }
+
     /// Sets the clock of one node, forward or back. It runs on from there, also after a restart of the node.
     ///
     /// The agreed time follows only the clocks of a majority.
     pub fn set_clock(&mut self, id: NodeId, time: SystemTime) {
         let offset = unix_nanos(time) - unix_nanos(SystemTime::now());
         self.clock_offsets.own.insert(id, offset - self.clock_offsets.common);
-        if let Some(node) = self.running.get(&id) {
-            node.node.shared.clock.set_offset(offset);
+        for replica in self.replicas().filter(|replica| replica.router.raft.id() == id) {
+            replica.shared.clock.set_offset(offset);
         }
         self.have_clocks_heard();
     }
 
     /// So that the very next stamp counts the clocks as they are now.
     fn have_clocks_heard(&self) {
-        self.running.values().for_each(|node| node.node.shared.clock.doubt());
+        self.replicas().for_each(|replica| replica.shared.clock.doubt());
     }
 }

@@ -1,14 +1,16 @@
 //! Replicas beside the home group of their nodes.
 
+use std::time::{Duration, SystemTime};
+
 use futures_util::future::join_all;
 use raft_core::{GroupId, NodeId};
 use raft_node_api::protocol::{Request, Response};
 use raft_node_cluster::status::fetch_group;
 use raft_node_runtime::GroupError;
 use serde::{Deserialize, Serialize};
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep};
 
-use super::{HOUR, soon};
+use super::{Alarms, Command, HOUR, POLL_INTERVAL, soon};
 use crate::groups::{Groups, Opener};
 use crate::testing::TestCluster;
 use crate::{App, Replica, ReplicaBuilder, ReplicaError, checksum};
@@ -149,11 +151,11 @@ async fn a_member_without_a_copy_is_served_and_a_stranger_is_not() {
         if let Ok(response) = forwarder.ask(NodeId(1), &request, Instant::now() + HOUR).await {
             break response;
         }
-        tokio::time::sleep(super::POLL_INTERVAL).await;
+        sleep(POLL_INTERVAL).await;
     };
     let write =
         |group| Request::Write { group, command: crate::format::encode(crate::format::COMMAND, &1).unwrap().into() };
-    assert_eq!(soon(ask(1, write(ALIAS))).await, Response::NoGroup);
+    assert_eq!(soon(ask(1, write(ALIAS))).await, Response::NotLeader { hint: None });
 
     let elsewhere = Response::BadRequest("elsewhere".to_owned());
     let refusal = elsewhere.clone();
@@ -166,4 +168,40 @@ async fn a_member_without_a_copy_is_served_and_a_stranger_is_not() {
     assert_eq!(copy.read(|sum| sum.0).await, Ok(102));
     let status = fetch_group(&nodes[1].home_router().forwarder, NodeId(1), ALIAS, Instant::now() + HOUR).await;
     assert_eq!(status.unwrap().members.len(), 1);
+}
+
+/// Waits until the alarms with these ids have rung, without a word to the group.
+async fn wait_until_rung(copy: &Replica<Alarms>, ids: &[u64]) {
+    while !copy.read_stale(|alarms| alarms.rung == ids).unwrap() {
+        sleep(POLL_INTERVAL).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_group_with_a_deadline_sleeps_without_hearing_clocks_and_wakes_in_time() {
+    let mut cluster = cluster(3).await;
+    let nodes = [1, 2, 3].map(|id| groups_of::<Alarms>(&cluster, id));
+    let copies = found(&nodes, ONE).await;
+    for (id, after) in [(1, Duration::from_secs(2)), (2, HOUR), (3, 3 * HOUR)] {
+        copies[0].submit(Command::Set { id, after }).await.unwrap();
+    }
+    soon(wait_until_rung(&copies[0], &[1])).await;
+    soon(async {
+        for copy in &copies {
+            let clock = &copy.node.shared.clock;
+            while !copy.raft().status().await.unwrap().quiesced || clock.has_recent_hearing() {
+                sleep(POLL_INTERVAL).await;
+            }
+        }
+    })
+    .await;
+
+    // The leader's own clock stays as it is.
+    let leader = *copies[0].raft().leader().borrow();
+    for id in (1..=3).map(NodeId).filter(|id| Some(*id) != leader) {
+        cluster.set_clock(id, SystemTime::now() + 2 * HOUR);
+    }
+    soon(wait_until_rung(&copies[0], &[1, 2])).await;
+    cluster.advance_time(2 * HOUR).await.unwrap();
+    assert_eq!(copies[1].read(|alarms| alarms.rung.clone()).await.unwrap(), [1, 2, 3]);
 }

@@ -1,7 +1,7 @@
 //! Asks the voters for their clocks, again and again.
 //!
 //! Every node does so, and not only the leader. So a node can tell that its own clock is wrong, and has heard a majority
-//! by the time that it is elected.
+//! by the time that it is elected. But a group beside the home group asks only while its leader needs stamps.
 
 use std::collections::BTreeSet;
 use std::mem::discriminant;
@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
-use raft_core::{Membership, NodeId};
+use raft_core::{GroupId, Membership, NodeId};
 use raft_node_cluster::route::{LONGEST_PAUSE, Router};
 use raft_node_cluster::status;
 use tokio::time::{Instant, sleep, sleep_until};
@@ -30,7 +30,11 @@ const OTHERS_TIMEOUT: Duration = Duration::from_secs(2);
 pub(super) async fn to_clocks(router: &Router, shared: &Shared) {
     let mut leader = router.raft.leader();
     let mut told = Told { standing: Standing::Right, is_time_ahead: false };
-    while let Ok(status) = router.raft.status().await {
+    loop {
+        if router.raft.group() != GroupId::FIRST && !shared.clock.take_demand() {
+            shared.clock.wanted.notified().await;
+        }
+        let Ok(status) = router.raft.status().await else { return };
         let next = Instant::now() + INTERVAL;
         let round = ask_voters(router, shared, &status.membership).await;
         if let Some(standing) = shared.clock.hear(&round) {
