@@ -1,5 +1,6 @@
 //! The way to the leader, which may be this node, and when a request that has failed is tried again.
 
+use std::sync::OnceLock;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -69,6 +70,7 @@ pub struct Router {
     pub dialler: Dialler,
     /// For calls to the members.
     pub forwarder: Forwarder,
+    detour: OnceLock<Box<dyn Fn() -> Vec<NodeId> + Send + Sync>>,
 }
 
 impl Router {
@@ -77,7 +79,17 @@ impl Router {
     pub fn new(raft: Raft, policy: Policy) -> Result<Self, StartError> {
         let dialler = raft.dialler().ok_or(StartError::NoClients)?;
         let forwarder = raft.forwarder().cloned().ok_or(StartError::Missing("accept_forwarding"))?;
-        Ok(Router { raft, policy, dialler, forwarder })
+        Ok(Router { raft, policy, dialler, forwarder, detour: OnceLock::new() })
+    }
+
+    /// Lets commands go on after the group has removed this node, or has stopped here. `nodes` names those that may lead
+    /// the group then, or none if the commands are to end. Only the first call counts.
+    pub fn set_detour(&self, nodes: impl Fn() -> Vec<NodeId> + Send + Sync + 'static) {
+        let _ = self.detour.set(Box::new(nodes));
+    }
+
+    fn is_member(&self) -> bool {
+        self.raft.watch().borrow().membership.contains(self.raft.id())
     }
 
     /// Begins a request, whose timeout runs from now.
@@ -191,9 +203,14 @@ impl Attempts<'_> {
     pub async fn ask_leader(&self, request: &Request, here: &impl Proposer) -> Result<Bytes, Miss> {
         let mut leaders = self.router.raft.leader();
         if leaders.has_changed().is_err() {
-            return Err(Miss::Stopped);
+            return Box::pin(self.ask_on_detour(request, Miss::Stopped)).await;
         }
-        let leader = leaders.borrow_and_update().ok_or(Miss::NoLeader)?;
+        let leader = *leaders.borrow_and_update();
+        let leader = match leader {
+            Some(leader) => leader,
+            None if self.router.is_member() => return Err(Miss::NoLeader),
+            None => return Box::pin(self.ask_on_detour(request, Miss::NoLeader)).await,
+        };
         if leader == self.router.raft.id() {
             return match timeout_at(self.end, self.lead(request, here)).await {
                 Ok(response) => judge(leader, Ok(response)),
@@ -209,6 +226,18 @@ impl Attempts<'_> {
             }
         })
         .await
+    }
+
+    /// Offers a command to each node of the [detour](Router::set_detour). Without one, the attempt ends with `miss`.
+    async fn ask_on_detour(&self, request: &Request, mut miss: Miss) -> Result<Bytes, Miss> {
+        let detour = self.router.detour.get().filter(|_| matches!(request, Request::Write { .. }));
+        for node in detour.map(|nodes| nodes()).unwrap_or_default() {
+            match judge(node, self.router.forwarder.ask(node, request, self.end).await) {
+                Err(other @ (Miss::NotLeader(_) | Miss::Stopping(_) | Miss::NotSent(..))) => miss = other,
+                outcome => return outcome,
+            }
+        }
+        Err(miss)
     }
 
     async fn lead(&self, request: &Request, here: &impl Proposer) -> Response {

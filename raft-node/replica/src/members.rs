@@ -49,7 +49,14 @@ pub(super) async fn add(
     let newcomer = Newcomer::new(router, id, &address)?;
     let found = newcomer.status().await?;
     let own = settled(router.begin(Repeat::Harmless)).await?;
-    let verdict = judge(&found, known(router, shared, &own, id)).map_err(|obstacle| {
+    let verdict = match judge(&found, known(router, shared, &own, id)) {
+        // The copy of a founder that has missed its removal. The map lets no other data directory found a shard.
+        Err(Obstacle::NotJoining) if router.raft.group() != GroupId::FIRST && !own.membership.contains(id) => {
+            Ok(Verdict::New)
+        }
+        verdict => verdict,
+    };
+    let verdict = verdict.map_err(|obstacle| {
         ReplicaError::Refused(match obstacle {
             Obstacle::TooOld { .. } | Obstacle::WithoutTime => format!("node {id} {obstacle}"),
             _ => format!("node {id} {obstacle}: move its data directory aside, and start it with `join(true)`"),

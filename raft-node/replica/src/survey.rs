@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use raft_core::{Membership, NodeId};
+use raft_core::{GroupId, Membership, NodeId};
 use raft_node_api::protocol::NodeStatus;
 use raft_node_cluster::route::{Repeat, Router};
 use raft_node_cluster::status;
@@ -24,13 +24,19 @@ pub(super) async fn status_of(
     if member == router.raft.id() {
         return Ok(NodeStatus { node: member, identity, metrics: shared.metrics(), ..NodeStatus::default() });
     }
+    let found = status_in(router, router.raft.group(), member).await?;
+    if identity != 0 && found.identity != identity {
+        return Err("another node answers in its place".to_owned());
+    }
+    Ok(found)
+}
+
+/// The status of another node in any `group`, or why it is not known.
+pub(super) async fn status_in(router: &Router, group: GroupId, node: NodeId) -> Result<NodeStatus, String> {
     let mut attempts = router.begin(Repeat::Harmless);
     attempts.end = attempts.end.min(Instant::now() + TIMEOUT);
     loop {
-        match status::fetch_group(&router.forwarder, member, router.raft.group(), attempts.end).await {
-            Ok(found) if identity != 0 && found.identity != identity => {
-                return Err("another node answers in its place".to_owned());
-            }
+        match status::fetch_group(&router.forwarder, node, group, attempts.end).await {
             Ok(found) => return Ok(found),
             Err(miss) => attempts.after(miss).await.map_err(|given_up| given_up.miss.to_string())?,
         }

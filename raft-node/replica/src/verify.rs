@@ -2,12 +2,14 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::join_all;
 use raft_core::{LogIndex, Membership, NodeId};
-use raft_node_api::protocol::Request;
+use raft_node_api::protocol::{NodeStatus, Request};
 use raft_node_api::{Consistency, RequestError};
+use raft_node_client::{Client, Error};
 use raft_node_cluster::route::{LONGEST_PAUSE, Repeat, Router};
 use raft_node_cluster::verify::{Checksums, against, await_checksum, await_replay, groups};
 use raft_node_cluster::{Miss, status};
@@ -18,7 +20,7 @@ use super::error::ReplicaError;
 use super::format::Entry;
 use super::members::settled;
 use super::shared::Shared;
-use super::survey::status_of;
+use super::survey::{status_in, status_of};
 
 /// Why [`Replica::verify`](crate::Replica::verify) has not found all states equal.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -83,9 +85,34 @@ pub(super) async fn verify(router: &Router, shared: &Shared) -> Result<LogIndex,
     let members = settled(router.begin(Repeat::Harmless)).await?.membership;
     let id = rand::random();
     request(router, shared, &members, id).await?;
+    compare(&members, id, router.policy.timeout, |member| status_of(router, shared, &members, member)).await
+}
+
+/// Verifies the group of `client`, of which the node of `router` is no member.
+///
+/// # Errors
+/// As for [`Replica::verify`](crate::Replica::verify).
+pub async fn verify_elsewhere(router: &Router, client: &Client, members: &Membership) -> Result<LogIndex, VerifyError> {
+    let fetch = |member| status_in(router, client.group_id(), member);
+    let is_ready = async |member| await_replay(|| fetch(member), router.policy.timeout).await;
+    join_all(members.members().into_iter().map(is_ready)).await;
+    let id = rand::random();
+    match client.write(Entry::checksum(id)).await {
+        // The members tell whether they have got the request.
+        Ok(_) | Err(Error::OutcomeUnknown { .. }) => compare(members, id, router.policy.timeout, fetch).await,
+        Err(error) => Err(ReplicaError::Unavailable(error.to_string()).into()),
+    }
+}
+
+/// Waits for the checksums that the request with this `id` has asked for, and compares them.
+async fn compare<F: Future<Output = Result<NodeStatus, String>>>(
+    members: &Membership,
+    id: u32,
+    timeout: Duration,
+    fetch: impl Fn(NodeId) -> F,
+) -> Result<LogIndex, VerifyError> {
     let ask = async |member| {
-        let fetch = || status_of(router, shared, &members, member);
-        let done = await_checksum(fetch, members.identity(member), id, router.policy.timeout).await;
+        let done = await_checksum(|| fetch(member), members.identity(member), id, timeout).await;
         (member, done.and_then(|done| status::checksum(&done).ok_or_else(|| "it has no checksum".to_owned())))
     };
     let checksums: Checksums = join_all(members.members().into_iter().map(ask)).await.into_iter().collect();

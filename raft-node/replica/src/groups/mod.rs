@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::{fmt, io};
 
 use parking_lot::Mutex;
-use raft_core::{Config, GroupId};
+use raft_core::{Config, GroupId, NodeId};
 use raft_node_api::StateMachine;
 use raft_node_api::protocol::{Request, Response};
 use raft_node_cluster::node::ClusterNode;
@@ -31,6 +31,7 @@ use crate::opener::blocking;
 use crate::replicated::{Replicated, State};
 use crate::settings::ReplicaSettings;
 use crate::shared::Shared;
+pub use crate::verify::verify_elsewhere;
 use crate::{route, timekeeper};
 
 /// Most applications that are being opened at a time. Each takes one of the runtime's threads for blocking work.
@@ -115,6 +116,11 @@ impl<A: Replicated> Groups<A> {
     /// See [`ClusterNode::resolve_with`].
     pub fn resolve_with(&self, resolve: impl Fn(&str, &Request) -> Result<GroupId, Response> + Send + Sync + 'static) {
         self.host().resolve_with(resolve);
+    }
+
+    /// See [`Router::set_detour`].
+    pub fn set_detour(&self, copy: &Replica<A>, nodes: impl Fn() -> Vec<NodeId> + Send + Sync + 'static) {
+        copy.node.router.set_detour(nodes);
     }
 
     /// Options with the builder's snapshot policy and its settings of the protocol.
