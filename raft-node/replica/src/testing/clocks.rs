@@ -10,10 +10,9 @@ use raft_core::{GroupId, NodeId};
 use raft_node_cluster::Miss;
 use raft_node_cluster::route::Repeat;
 
-use super::{TestCluster, TestError};
+use super::{TestCluster, TestError, Tested};
 use crate::clock::unix_nanos;
 use crate::handle::Node;
-use crate::replicated::Replicated;
 use crate::route::catch_up;
 use crate::timekeeper::NoTick;
 use crate::{ReplicaError, stamp, timekeeper};
@@ -32,7 +31,7 @@ impl Offsets {
     }
 }
 
-impl<A: Replicated> TestCluster<A> {
+impl<A: Tested> TestCluster<A> {
     /// Moves the clocks of all nodes forward, and waits until the leader has applied the new [time](crate::App#time). So a
     /// [`read`](crate::Replica::read) at any node then sees what the deadlines up to that time have done.
     ///

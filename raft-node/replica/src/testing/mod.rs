@@ -28,6 +28,7 @@ mod clocks;
 mod conformance;
 mod network;
 mod remotes;
+mod tested;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{Ipv4Addr, SocketAddr};
@@ -35,7 +36,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::{fmt, io};
 
-use raft_core::NodeId;
+use raft_core::{GroupId, NodeId};
 use raft_net::TlsIdentity;
 use raft_net::pki::{CertificateAuthority, DEFAULT_VALIDITY, PkiError};
 use raft_node_runtime::{Fatal, StartError};
@@ -45,7 +46,8 @@ use tokio::task::JoinSet;
 use self::clocks::Offsets;
 pub use self::conformance::check_disk_app;
 use self::network::Network;
-use crate::{App, Replica, ReplicaBuilder, ReplicaError, Replicated, VerifyError};
+pub use self::tested::{Parts, TestBuilder, Tested};
+use crate::{App, Replica, ReplicaError, VerifyError};
 
 const CLUSTER: &str = "test";
 
@@ -87,16 +89,21 @@ pub enum TestError {
 
 /// Real nodes with the ids 1, 2 and so on, with logs in a temporary directory and QUIC on the loopback interface.
 ///
+/// `A` is the application, and each node a [`Replica`] of it. With a builder of `Shards`, `A` is that type, and so is each
+/// node. Leaders and members are then those of the home group.
+///
 /// Dropping the cluster stops the nodes and deletes their data.
-pub struct TestCluster<A: Replicated> {
-    builder: Box<dyn Fn(NodeId) -> ReplicaBuilder<A> + Send + Sync>,
+pub struct TestCluster<A: Tested> {
+    builder: Box<dyn Fn(NodeId) -> Result<Parts<A>, StartError> + Send + Sync>,
     authority: CertificateAuthority,
     /// The nodes up to this id are the initial voters. The others join.
     founders: u64,
     /// The nodes that have lost their directory. They join, too.
     wiped: BTreeSet<NodeId>,
     addresses: BTreeMap<NodeId, String>,
-    running: BTreeMap<NodeId, Replica<A>>,
+    /// The home group of each node that runs, and the node itself.
+    running: BTreeMap<NodeId, Replica<A::Home>>,
+    nodes: BTreeMap<NodeId, A::Node>,
     network: Network,
     clock_offsets: Offsets,
     dir: TempDir,
@@ -140,23 +147,24 @@ impl<A: App> TestCluster<A> {
     }
 }
 
-impl<A: Replicated> TestCluster<A> {
+impl<A: Tested> TestCluster<A> {
     /// Like [`start`](Self::start), with your own state or settings. `builder` is called at each start of a node. The
     /// cluster adds the certificate, the directory and the addresses.
     ///
     /// # Errors
     /// As for `start`.
-    pub async fn start_with(
+    pub async fn start_with<B: TestBuilder<Tested = A>>(
         nodes: u64,
-        builder: impl Fn(NodeId) -> ReplicaBuilder<A> + Send + Sync + 'static,
+        builder: impl Fn(NodeId) -> B + Send + Sync + 'static,
     ) -> Result<Self, TestError> {
         let mut cluster = TestCluster {
-            builder: Box::new(builder),
+            builder: Box::new(move |id| builder(id).into_parts()),
             authority: CertificateAuthority::generate(DEFAULT_VALIDITY)?,
             founders: nodes,
             wiped: BTreeSet::new(),
             addresses: BTreeMap::new(),
             running: BTreeMap::new(),
+            nodes: BTreeMap::new(),
             network: Network::new()?,
             clock_offsets: Offsets::default(),
             dir: tempfile::tempdir()?,
@@ -175,15 +183,19 @@ impl<A: Replicated> TestCluster<A> {
     ///
     /// # Errors
     /// [`TestError::NotRunning`].
-    pub fn node(&self, id: NodeId) -> Result<Replica<A>, TestError> {
-        self.running.get(&id).cloned().ok_or(TestError::NotRunning(id))
+    pub fn node(&self, id: NodeId) -> Result<A::Node, TestError> {
+        self.nodes.get(&id).cloned().ok_or(TestError::NotRunning(id))
     }
 
     /// Waits until the nodes that are not isolated have a leader, and returns it.
     ///
     /// # Errors
     /// There is none within the nodes' timeout.
-    pub async fn leader(&self) -> Result<Replica<A>, TestError> {
+    pub async fn leader(&self) -> Result<A::Node, TestError> {
+        self.node(self.home_leader().await?.id())
+    }
+
+    async fn home_leader(&self) -> Result<Replica<A::Home>, TestError> {
         loop {
             let mut asked = JoinSet::new();
             for node in self.connected() {
@@ -207,11 +219,11 @@ impl<A: Replicated> TestCluster<A> {
     ///
     /// # Errors
     /// There is no leader, or no such voter.
-    pub async fn follower(&self) -> Result<Replica<A>, TestError> {
-        let leader = self.leader().await?;
+    pub async fn follower(&self) -> Result<A::Node, TestError> {
+        let leader = self.home_leader().await?;
         let members = leader.raft().status().await.map_err(|_| ReplicaError::Stopped)?.membership;
         let follower = self.connected().find(|node| node.id() != leader.id() && members.is_voter(node.id()));
-        follower.cloned().ok_or(TestError::TooFew)
+        self.node(follower.ok_or(TestError::TooFew)?.id())
     }
 
     /// Cuts a node off from all others, until [`reconnect`](Self::reconnect) or a restart.
@@ -229,11 +241,12 @@ impl<A: Replicated> TestCluster<A> {
     /// # Errors
     /// It does not run, or had failed before.
     pub async fn crash(&mut self, id: NodeId) -> Result<(), TestError> {
-        let node = self.node(id)?;
+        let node = self.running.get(&id).cloned().ok_or(TestError::NotRunning(id))?;
         self.isolate(id);
         self.network.detach(id);
         let end = node.shutdown().await;
         self.running.remove(&id);
+        self.nodes.remove(&id);
         Ok(end?)
     }
 
@@ -241,7 +254,7 @@ impl<A: Replicated> TestCluster<A> {
     ///
     /// # Errors
     /// There is no such node, or it does not start.
-    pub async fn restart(&mut self, id: NodeId) -> Result<Replica<A>, TestError> {
+    pub async fn restart(&mut self, id: NodeId) -> Result<A::Node, TestError> {
         if self.running.contains_key(&id) {
             self.crash(id).await?;
         }
@@ -265,12 +278,12 @@ impl<A: Replicated> TestCluster<A> {
     ///
     /// # Errors
     /// There is no such node, the others are no majority, or the new node does not catch up.
-    pub async fn wipe(&mut self, id: NodeId) -> Result<Replica<A>, TestError> {
+    pub async fn wipe(&mut self, id: NodeId) -> Result<A::Node, TestError> {
         let address = self.addresses.get(&id).cloned().ok_or(TestError::NotRunning(id))?;
         if self.running.contains_key(&id) {
             self.crash(id).await?;
         }
-        let leader = self.leader().await?;
+        let leader = self.home_leader().await?;
         let members = leader.raft().status().await.map_err(|_| ReplicaError::Stopped)?.membership;
         std::fs::remove_dir_all(self.data_dir(id))?;
         self.wiped.insert(id);
@@ -281,16 +294,22 @@ impl<A: Replicated> TestCluster<A> {
             leader.remove_member(id).await?;
             leader.add_learner(id, &address).await?;
         }
-        node.ready().await?;
+        self.running[&id].ready().await?;
         Ok(node)
     }
 
     /// Checks that all members have the same [checksum](App::checksum) of their states, as [`Replica::verify`] does.
+    /// With shards, it checks the map and each shard.
     ///
     /// # Errors
     /// [`TestError::Verify`]; also if the application has no checksum, or a member is crashed or isolated.
     pub async fn verify(&self) -> Result<(), TestError> {
-        self.leader().await?.verify().await?;
+        self.home_leader().await?.verify().await?;
+        let replicas = self.connected().flat_map(|home| A::replicas(&self.nodes[&home.id()]));
+        let groups: BTreeMap<_, _> = replicas.map(|replica| (replica.raft().group(), replica)).collect();
+        for replica in groups.into_values().filter(|replica| replica.raft().group() != GroupId::FIRST) {
+            replica.verify().await?;
+        }
         Ok(())
     }
 
@@ -299,40 +318,43 @@ impl<A: Replicated> TestCluster<A> {
         self.dir.path().join(format!("node-{id}"))
     }
 
-    fn connected(&self) -> impl Iterator<Item = &Replica<A>> {
+    fn connected(&self) -> impl Iterator<Item = &Replica<A::Home>> {
         self.running.values().filter(|node| !self.network.is_isolated(node.id()))
     }
 
-    async fn launch(&mut self, id: NodeId) -> Result<Replica<A>, TestError> {
+    async fn launch(&mut self, id: NodeId) -> Result<A::Node, TestError> {
         if !self.addresses.contains_key(&id) {
             return Err(TestError::NotRunning(id));
         }
         let own = self.authority.issue_node(CLUSTER, id, DEFAULT_VALIDITY)?;
         let tls = TlsIdentity::from_pem(&self.authority.credentials().cert_pem, &own.cert_pem, &own.key_pem);
         let peers = self.addresses.clone().into_iter().filter(|(peer, _)| peer.0 <= self.founders || *peer == id);
-        let builder = (self.builder)(id)
+        let Parts { home, finish } = (self.builder)(id)?;
+        let builder = home
             .tls(tls.map_err(PkiError::from)?)
             .data_dir(self.data_dir(id))
             .listen(SocketAddr::from((Ipv4Addr::LOCALHOST, 0)))
             .peers(peers)
             .join(id.0 > self.founders || self.wiped.contains(&id));
         builder.shared.clock.set_offset(self.clock_offsets.of(id));
-        let node = builder.start().await?;
-        self.network.attach(id, node.raft().address(), node.forwarding_port());
+        let home = builder.start().await?;
+        let node = finish(home.clone()).await?;
+        self.network.attach(id, home.raft().address(), home.forwarding_port());
         self.reconnect(id);
-        self.running.insert(id, node.clone());
+        self.running.insert(id, home);
+        self.nodes.insert(id, node.clone());
         Ok(node)
     }
 }
 
-impl<A: Replicated> fmt::Debug for TestCluster<A> {
+impl<A: Tested> fmt::Debug for TestCluster<A> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("TestCluster").field("running", &self.running.keys()).finish_non_exhaustive()
     }
 }
 
 /// Waits for the nodes, so that none writes into the directory while it is deleted.
-impl<A: Replicated> Drop for TestCluster<A> {
+impl<A: Tested> Drop for TestCluster<A> {
     fn drop(&mut self) {
         self.running.values().for_each(|node| node.raft().shutdown());
         let wait = || {

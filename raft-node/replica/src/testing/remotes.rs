@@ -4,13 +4,13 @@ use raft_net::TlsIdentity;
 use raft_net::pki::{DEFAULT_VALIDITY, PkiError};
 use raft_node_remote::{Remote, RemoteOptions};
 
-use super::{CLUSTER, TestCluster, TestError};
+use super::{CLUSTER, TestCluster, TestError, Tested};
 use crate::{Queries, Replicated};
 
 /// The client of an application with the state `S`.
 type RemoteOf<C, R, S> = Remote<C, R, <S as Queries>::Query, <S as Queries>::Answer>;
 
-impl<A: Replicated> TestCluster<A> {
+impl<A: Replicated, T: Tested<App = A>> TestCluster<T> {
     /// Connects a client whose certificate has this `name`. The nodes need
     /// [`serve_clients`](crate::ReplicaBuilder::serve_clients), so start them with [`start_with`](Self::start_with).
     ///
@@ -40,12 +40,12 @@ impl<A: Replicated> TestCluster<A> {
 
     /// Cuts a client and its clones off from all nodes, until [`reconnect_remote`](Self::reconnect_remote). Commands that
     /// have reached a node go on there, and their replies are lost.
-    pub fn isolate_remote<C, R, Q, T>(&self, remote: &Remote<C, R, Q, T>) {
+    pub fn isolate_remote<C, R, Q, Answer>(&self, remote: &Remote<C, R, Q, Answer>) {
         self.network.isolate_client(remote.client());
     }
 
     /// Ends a client's isolation.
-    pub fn reconnect_remote<C, R, Q, T>(&self, remote: &Remote<C, R, Q, T>) {
+    pub fn reconnect_remote<C, R, Q, Answer>(&self, remote: &Remote<C, R, Q, Answer>) {
         self.network.reconnect_client(&remote.client());
     }
 
