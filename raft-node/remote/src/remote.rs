@@ -1,5 +1,6 @@
 //! The typed client.
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::marker::PhantomData;
 use std::sync::Arc;
@@ -9,6 +10,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use raft_core::{GroupId, LogIndex};
 use raft_net::TlsIdentity;
+use raft_node_api::ShardId;
 use raft_node_client::{Client, ClientConfig, Consistency, Forwarder};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -22,6 +24,8 @@ use crate::{format, wire};
 const TIMEOUT: Duration = Duration::from_secs(30);
 /// How long one attempt to connect to a node may take.
 const DIAL_TIMEOUT: Duration = Duration::from_secs(2);
+/// Most shards whose leaders and sessions a client remembers. A cluster has no more.
+const KEPT_SHARDS: usize = 10_000;
 
 /// The settings for [`Remote::connect_with`].
 #[derive(Clone, Debug)]
@@ -68,6 +72,7 @@ struct Inner {
     connections: Connections,
     client: Mutex<Client>,
     sessions: Pool,
+    shards: Mutex<BTreeMap<ShardId, Arc<Inner>>>,
 }
 
 /// Who keeps the addresses and connections up to date.
@@ -135,6 +140,24 @@ impl<C, R, Q, A> Remote<C, R, Q, A> {
         Self::new(Connections::OfNode(forwarder), client)
     }
 
+    /// The client of one shard of a cluster of `Shards`, over the same connections. It finds the shard, also while that
+    /// moves. The call costs little, so there is no need to keep its result.
+    #[must_use]
+    pub fn shard(&self, shard: ShardId) -> Self {
+        let mut shards = self.inner.shards.lock();
+        if shards.len() >= KEPT_SHARDS && !shards.contains_key(&shard) {
+            shards.pop_first();
+        }
+        let inner = shards.entry(shard).or_insert_with(|| self.in_group(shard.any_generation()).inner);
+        Remote { inner: inner.clone(), commands: PhantomData, queries: PhantomData }
+    }
+
+    /// The same client, for other types.
+    #[doc(hidden)]
+    pub fn with_types<Command, Reply, Query, Answer>(&self) -> Remote<Command, Reply, Query, Answer> {
+        Remote { inner: self.inner.clone(), commands: PhantomData, queries: PhantomData }
+    }
+
     /// A client of another group, over the same connections. Keep it: it has its own sessions, and knows its own leader.
     #[doc(hidden)]
     #[must_use]
@@ -144,7 +167,7 @@ impl<C, R, Q, A> Remote<C, R, Q, A> {
     }
 
     fn new(connections: Connections, client: Client) -> Self {
-        let inner = Inner { connections, client: Mutex::new(client), sessions: Pool::new() };
+        let inner = Inner { connections, client: Mutex::new(client), sessions: Pool::new(), shards: Mutex::default() };
         Remote { inner: Arc::new(inner), commands: PhantomData, queries: PhantomData }
     }
 
