@@ -51,6 +51,7 @@
 //! | serve clients that are not members | [`ReplicaBuilder::serve_clients`], [`Queries`], [`Remote`] |
 //! | follow the changes | [`Changes`] |
 //! | run a task only on the leader | [`Leadership`] |
+//! | spread a state over more nodes than have a copy of it | [`Shards`] |
 //! | test with kills and partitions | [`testing`] |
 //!
 //! # The lower layer
@@ -83,6 +84,7 @@ pub use raft_node_replica::{
     EventError, Leadership, OnDisk, Queries, Record, Remote, RemoteChanges, RemoteOptions, Replica, ReplicaBuilder,
     ReplicaError, Replicated, SnapshotWriter, VerifyError, View, checksum, snapshot_checksum, testing,
 };
+pub use raft_node_shards::{NodePlacement, Placement, Shard, ShardId, ShardPlacement, Shards, ShardsBuilder};
 // So that this crate is the only one to depend on.
 pub use {bytes, raft_core, raft_net, raft_storage};
 

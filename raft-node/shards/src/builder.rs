@@ -1,0 +1,153 @@
+//! Starting a node.
+
+use std::fmt;
+use std::path::Path;
+use std::sync::Arc;
+
+use raft_node_api::{MemberInfo, ShardId};
+use raft_node_replica::groups::{GroupSettings, Groups, Opener};
+use raft_node_replica::{App, AppError, Call, DiskApp, OnDisk, Queries, Replica, ReplicaBuilder, Replicated};
+use raft_node_runtime::{GroupError, StartError};
+use tokio::sync::watch;
+
+use crate::copies::Copies;
+use crate::follow::Follower;
+use crate::handle::Shards;
+use crate::host::{Host, Open};
+use crate::map::Map;
+use crate::route::Resolver;
+use crate::steps::Own;
+
+/// Collects what a node of [`Shards`] needs. That is what a [`ReplicaBuilder`] needs, and its settings hold for each shard.
+#[must_use = "a builder does nothing until it is started"]
+pub struct ShardsBuilder<A> {
+    base: ReplicaBuilder<A>,
+    open: Open<A>,
+    zone: Option<String>,
+    answers_queries: bool,
+}
+
+/// What is added to the home group once that runs.
+pub(crate) struct Rest<A> {
+    settings: GroupSettings<A>,
+    open: Open<A>,
+    zone: Option<String>,
+    answers_queries: bool,
+}
+
+impl<A: App> Shards<A> {
+    /// Begins to describe a node. `make` returns the state of a shard before its first command: the same on all nodes and
+    /// at each start.
+    pub fn builder(make: impl Fn(ShardId) -> A + Send + Sync + 'static) -> ShardsBuilder<A> {
+        let make = Arc::new(make);
+        ShardsBuilder::new(Box::new(move |shard| {
+            let make = make.clone();
+            Opener::in_memory(move || make(shard))
+        }))
+    }
+}
+
+impl<D: DiskApp> Shards<OnDisk<D>> {
+    /// Begins to describe a node whose shards are on a disk. `open` is called each time a copy is opened, with a folder
+    /// that belongs to that copy alone: see [`Replica::on_disk`].
+    pub fn on_disk(
+        open: impl Fn(ShardId, &Path) -> Result<D, AppError> + Send + Sync + 'static,
+    ) -> ShardsBuilder<OnDisk<D>> {
+        let open = Arc::new(open);
+        ShardsBuilder::new(Box::new(move |shard| {
+            let open = open.clone();
+            Opener::on_disk(move |dir| open(shard, dir))
+        }))
+    }
+}
+
+impl<A: Replicated> ShardsBuilder<A> {
+    fn new(open: Open<A>) -> Self {
+        ShardsBuilder { base: ReplicaBuilder::for_groups(), open, zone: None, answers_queries: false }
+    }
+
+    raft_node_replica::builder_setters!(base);
+
+    /// Names what this node shares with others that may fail together with it, such as a rack. The copies of a shard go to
+    /// different zones. A name has up to 63 letters, digits, `-`, `_` or `.`. By default a node shares a zone with no other.
+    pub fn zone(self, zone: impl Into<String>) -> Self {
+        ShardsBuilder { zone: Some(zone.into()), ..self }
+    }
+
+    /// Serves [`Remote`](raft_node_replica::Remote)s and [`Shard::query`](crate::Shard::query), as
+    /// [`ReplicaBuilder::serve_clients`] does. `allows` gets the client's name, the shard, and the call.
+    ///
+    /// The shard is `None` for an administrative call to the home group. No client can read or write the map.
+    pub fn serve_clients(
+        self,
+        allows: impl Fn(&str, Option<ShardId>, Call<'_, A::Command, <A::State as Queries>::Query>) -> bool
+        + Send
+        + Sync
+        + 'static,
+    ) -> Self
+    where
+        A::State: Queries,
+    {
+        let base = self.base.serve_clients_of_groups(move |name, group, call| {
+            allows(name, ShardId::of(group).map(|(shard, _)| shard), call)
+        });
+        ShardsBuilder { base, answers_queries: true, ..self }
+    }
+
+    /// See [`ReplicaBuilder::metrics`].
+    #[cfg(feature = "monitoring")]
+    pub fn metrics(self, address: std::net::SocketAddr) -> Self {
+        ShardsBuilder { base: self.base.metrics(address), ..self }
+    }
+
+    /// Starts the node, and returns when it listens. It opens its copies in the background, and calls wait for that. Its
+    /// tasks run on the calling Tokio runtime, which needs I/O and timers, and must live as long as the node.
+    ///
+    /// # Errors
+    /// Nothing is left running. The message says what to mend.
+    pub async fn start(self) -> Result<Shards<A>, StartError> {
+        let (home, rest) = self.split()?;
+        rest.start(home.start().await?).await
+    }
+
+    /// The builder of the home group, and the rest.
+    pub(crate) fn split(self) -> Result<(ReplicaBuilder<Map>, Rest<A>), StartError> {
+        if let Some(Err(why)) = self.zone.as_deref().map(MemberInfo::check_name) {
+            return Err(StartError::Setting(format!("`zone` {why}")));
+        }
+        let (home, settings) = self.base.with_home(Map::default());
+        Ok((home, Rest { settings, open: self.open, zone: self.zone, answers_queries: self.answers_queries }))
+    }
+}
+
+impl<A: Replicated> Rest<A> {
+    /// Stops the `home` group if it fails.
+    pub(crate) async fn start(self, home: Replica<Map>) -> Result<Shards<A>, StartError> {
+        let groups = Groups::new(&home, self.settings);
+        let host = Arc::new(Host {
+            own: Own { id: home.id(), disk: groups.node().disk_id() },
+            zone: self.zone,
+            home,
+            groups,
+            open: self.open,
+            answers_queries: self.answers_queries,
+            copies: Copies::new(),
+            known: watch::Sender::default(),
+        });
+        let resolver = Resolver::new(host.clone());
+        host.groups.resolve_with(move |_, request| resolver.resolve(request));
+        match Follower::start(host.clone()).await {
+            Ok(follower) => Ok(Shards::new(host, follower)),
+            Err(error) => {
+                let _ = host.home.shutdown().await;
+                Err(if let GroupError::Start(error) = error { error } else { StartError::Died })
+            }
+        }
+    }
+}
+
+impl<A> fmt::Debug for ShardsBuilder<A> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("ShardsBuilder").field("zone", &self.zone).finish_non_exhaustive()
+    }
+}

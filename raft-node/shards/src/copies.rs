@@ -1,0 +1,78 @@
+//! The copies that this node has, and their state.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use raft_core::GroupId;
+use raft_node_api::ShardId;
+use raft_node_replica::Replica;
+use tokio::sync::watch;
+
+pub(crate) enum CopyState<A> {
+    Opening,
+    Open(Replica<A>),
+    /// It cannot be opened, or has stopped, for this reason.
+    Failed(String),
+    /// The shard has a newer generation. The files stay until the shard is deleted.
+    SetAside,
+}
+
+/// By shard and generation.
+pub(crate) type States<A> = BTreeMap<(ShardId, u32), CopyState<A>>;
+
+/// Only the keeper of a shard changes the states of that shard's copies.
+pub(crate) struct Copies<A>(watch::Sender<States<A>>);
+
+impl<A> Copies<A> {
+    pub(crate) fn new() -> Self {
+        Copies(watch::Sender::default())
+    }
+
+    pub(crate) fn watch(&self) -> watch::Receiver<States<A>> {
+        self.0.subscribe()
+    }
+
+    /// The copy of a shard that is open, with its generation. There is at most one.
+    pub(crate) fn get(&self, shard: ShardId) -> Option<(u32, Replica<A>)> {
+        self.0.borrow().range((shard, 0)..=(shard, u32::MAX)).find_map(|((_, generation), state)| match state {
+            CopyState::Open(replica) => Some((*generation, replica.clone())),
+            _ => None,
+        })
+    }
+
+    pub(crate) fn all(&self) -> Vec<(GroupId, CopyState<A>)> {
+        self.0.borrow().iter().map(|((shard, generation), state)| (shard.group(*generation), state.clone())).collect()
+    }
+
+    pub(crate) fn set(&self, shard: ShardId, generation: u32, state: CopyState<A>) {
+        self.0.send_modify(|states| drop(states.insert((shard, generation), state)));
+    }
+
+    /// Notes that a copy is being opened. One that has failed before counts as failed until it is open.
+    pub(crate) fn begin(&self, shard: ShardId, generation: u32) {
+        self.0.send_modify(|states| _ = states.entry((shard, generation)).or_insert(CopyState::Opening));
+    }
+
+    pub(crate) fn generations(&self, shard: ShardId) -> BTreeSet<u32> {
+        self.0.borrow().range((shard, 0)..=(shard, u32::MAX)).map(|((_, generation), _)| *generation).collect()
+    }
+
+    pub(crate) fn remove(&self, shard: ShardId, generation: u32) {
+        self.0.send_if_modified(|states| states.remove(&(shard, generation)).is_some());
+    }
+
+    /// Forgets all copies of a shard.
+    pub(crate) fn clear(&self, shard: ShardId) {
+        self.0.send_modify(|states| states.extract_if((shard, 0)..=(shard, u32::MAX), |_, _| true).for_each(drop));
+    }
+}
+
+impl<A> Clone for CopyState<A> {
+    fn clone(&self) -> Self {
+        match self {
+            CopyState::Opening => CopyState::Opening,
+            CopyState::Open(replica) => CopyState::Open(replica.clone()),
+            CopyState::Failed(why) => CopyState::Failed(why.clone()),
+            CopyState::SetAside => CopyState::SetAside,
+        }
+    }
+}

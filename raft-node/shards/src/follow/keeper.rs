@@ -1,0 +1,304 @@
+//! The task that opens, closes and deletes this node's copies of one shard.
+
+use std::collections::BTreeSet;
+use std::io;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use raft_core::LogIndex;
+use raft_net::durable;
+use raft_node_api::ShardId;
+use raft_node_replica::{Replica, Replicated};
+use raft_node_runtime::{GroupError, GroupOptions, StartError};
+use tokio::sync::{mpsc, oneshot, watch};
+use tokio::time::{sleep, timeout};
+
+use super::Follower;
+use super::leader::Leader;
+use super::retry::Retry;
+use crate::copies::CopyState;
+use crate::host::{Host, Phase};
+use crate::map::Map;
+use crate::steps::{CopyStep, Held, copy_step};
+
+/// A file in the folder of a copy that must never be opened again.
+const SET_ASIDE: &str = "set-aside";
+/// A copy that has stopped is opened again only after this time, since the whole node may be stopping.
+const REOPENED_AFTER: Duration = Duration::from_secs(1);
+
+/// Gets what ends the hold when it is dropped.
+pub(super) type Hold = oneshot::Sender<oneshot::Sender<()>>;
+
+pub(super) struct Keeper<A> {
+    follower: Arc<Follower<A>>,
+    host: Arc<Host<A>>,
+    shard: ShardId,
+    /// The generations on the disk that are not set aside. The lowest is the copy.
+    stored: BTreeSet<u32>,
+    set_aside: BTreeSet<u32>,
+    run: Run<A>,
+}
+
+/// What has become of the copy since the node's start.
+enum Run<A> {
+    Closed,
+    Open {
+        copy: Replica<A>,
+        priority: u8,
+    },
+    /// Its application has failed, and would fail again at the same entry.
+    Failed {
+        membership_index: LogIndex,
+    },
+}
+
+/// What ends a keeper's wait.
+enum Event {
+    Woken,
+    Stopped,
+    Hold(Hold),
+}
+
+impl<A: Replicated> Keeper<A> {
+    pub(super) fn new(follower: Arc<Follower<A>>, shard: ShardId) -> Self {
+        let host = follower.host.clone();
+        Keeper { follower, host, shard, stored: BTreeSet::new(), set_aside: BTreeSet::new(), run: Run::Closed }
+    }
+
+    /// Ends when the shard is deleted. `stored` are the shard's generations on the disk.
+    pub(super) async fn run(
+        mut self,
+        stored: Vec<u32>,
+        mut woken: watch::Receiver<()>,
+        mut holds: mpsc::UnboundedReceiver<Hold>,
+    ) {
+        let mut retry = Retry::default();
+        // `None` if the disk must be asked.
+        let mut stored = Some(stored);
+        let mut is_read = false;
+        loop {
+            woken.mark_unchanged();
+            let settled = Box::pin(async {
+                if !is_read {
+                    self.read_disk(stored.take()).await?;
+                }
+                self.settle().await
+            });
+            let outcome = settled.await;
+            is_read = outcome.is_ok();
+            let pause = match outcome {
+                Ok(CopyStep::Delete) | Err(GroupError::ShuttingDown) => break,
+                Ok(_) => {
+                    retry = Retry::default();
+                    None
+                }
+                Err(error) => {
+                    Some(retry.after("bring this node's copy in line with the map", Some(self.shard), &error))
+                }
+            };
+            let event = tokio::select! {
+                _ = woken.changed() => Event::Woken,
+                () = async { sleep(pause.unwrap_or_default()).await }, if pause.is_some() => Event::Woken,
+                () = self.lead_until_stopped() => Event::Stopped,
+                Some(hold) = holds.recv() => Event::Hold(hold),
+            };
+            match event {
+                Event::Woken => {}
+                Event::Stopped => {
+                    self.close().await;
+                    if timeout(REOPENED_AFTER, self.host.home.raft().stopped()).await.is_ok() {
+                        break;
+                    }
+                }
+                Event::Hold(hold) => {
+                    self.close().await;
+                    let (guard, released) = oneshot::channel();
+                    drop(hold.send(guard));
+                    let _ = released.await;
+                    self.run = Run::Closed;
+                    self.host.copies.clear(self.shard);
+                    is_read = false;
+                }
+            }
+        }
+        self.follower.keepers.lock().remove(&self.shard);
+    }
+
+    async fn read_disk(&mut self, stored: Option<Vec<u32>>) -> Result<(), GroupError> {
+        let stored = match stored {
+            Some(stored) => stored,
+            None => {
+                let all = self.host.groups.node().stored_groups().await?.into_iter().filter_map(ShardId::of);
+                all.filter(|(shard, _)| *shard == self.shard).map(|(_, generation)| generation).collect()
+            }
+        };
+        self.stored.clear();
+        self.set_aside.clear();
+        for generation in stored {
+            if self.with_marker(generation, |marker| marker.try_exists()).await? {
+                self.set_aside.insert(generation);
+                self.host.copies.set(self.shard, generation, CopyState::SetAside);
+            } else {
+                self.stored.insert(generation);
+            }
+        }
+        Ok(())
+    }
+
+    /// Takes steps until none is left. Returns the last one.
+    async fn settle(&mut self) -> Result<CopyStep, GroupError> {
+        loop {
+            let known = self.host.known.borrow().clone();
+            let map = if known.phase == Phase::Confirmed { known.map } else { Arc::default() };
+            let held = self.held();
+            let step = copy_step(&map, self.host.own, self.shard, held);
+            // A copy that is on the disk has its members there.
+            let joining = || self.host.groups.options().join(true);
+            match (&step, held) {
+                (CopyStep::Found { generation, founders }, _) => {
+                    self.open(&map, *generation, self.host.groups.options().founders(founders.clone())).await?;
+                }
+                (CopyStep::Join { generation }, _) => self.open(&map, *generation, joining()).await?,
+                (CopyStep::Serve, Some(held)) if matches!(self.run, Run::Closed) => {
+                    self.open(&map, held.generation, joining()).await?;
+                }
+                (CopyStep::Vacate, Some(held)) => self.vacate(held.generation).await?,
+                (CopyStep::SetAside, Some(held)) => self.put_aside(held.generation).await?,
+                (CopyStep::Delete, _) => return self.delete().await.map(|()| step),
+                _ => {
+                    if step == CopyStep::Nothing {
+                        // A copy that could not be made may be wanted no more.
+                        let failed = &self.host.copies.generations(self.shard) - &self.set_aside;
+                        failed.into_iter().for_each(|generation| self.forget(generation));
+                    }
+                    self.set_priority(&map);
+                    return Ok(step);
+                }
+            }
+        }
+    }
+
+    fn held(&self) -> Option<Held> {
+        let membership_index = match &self.run {
+            Run::Closed => None,
+            Run::Open { copy, .. } => Some(copy.raft().watch().borrow().membership_index),
+            Run::Failed { membership_index } => Some(*membership_index),
+        };
+        Some(Held { generation: *self.stored.first()?, membership_index })
+    }
+
+    /// A leader hands over to a copy with a higher priority.
+    fn priority(&self, map: &Map) -> u8 {
+        let first = map.shards.get(&self.shard).and_then(|entry| entry.wanted.first());
+        if first == Some(&self.host.own.id) { 2 } else { 1 }
+    }
+
+    fn set_priority(&mut self, map: &Map) {
+        let wanted = self.priority(map);
+        // Any request would wake the shard.
+        if let Run::Open { copy, priority } = &mut self.run
+            && std::mem::replace(priority, wanted) != wanted
+        {
+            copy.raft().set_priority(wanted);
+        }
+    }
+
+    async fn open(&mut self, map: &Map, generation: u32, options: GroupOptions) -> Result<(), GroupError> {
+        let Host { groups, copies, open, .. } = &*self.host;
+        let priority = self.priority(map);
+        let options = options.tune(move |config| config.priority = priority);
+        copies.begin(self.shard, generation);
+        let opened = groups.open(self.shard.group(generation), options, open(self.shard)).await;
+        let copy =
+            opened.inspect_err(|error| copies.set(self.shard, generation, CopyState::Failed(error.to_string())))?;
+        crate::route::lead_on(&self.host, self.shard, &copy);
+        copies.set(self.shard, generation, CopyState::Open(copy.clone()));
+        self.stored.insert(generation);
+        self.run = Run::Open { copy, priority };
+        Ok(())
+    }
+
+    async fn lead_until_stopped(&self) {
+        let (Run::Open { copy, .. }, Some(generation)) = (&self.run, self.stored.first()) else {
+            return std::future::pending().await;
+        };
+        let leader = Leader { follower: &self.follower, shard: self.shard, generation: *generation, copy };
+        tokio::select! {
+            _ = copy.stopped() => {}
+            never = leader.run() => match never {},
+        }
+    }
+
+    async fn close(&mut self) {
+        let (Run::Open { copy, .. }, Some(generation)) = (&self.run, self.stored.first()) else { return };
+        self.host.copies.set(self.shard, *generation, CopyState::Opening);
+        self.run = match copy.shutdown().await {
+            Ok(()) => Run::Closed,
+            Err(error) => {
+                tracing::error!(shard = self.shard.0, %error, "this node's copy of the shard has stopped");
+                self.host.copies.set(self.shard, *generation, CopyState::Failed(error.to_string()));
+                Run::Failed { membership_index: copy.raft().watch().borrow().membership_index }
+            }
+        };
+    }
+
+    async fn vacate(&mut self, generation: u32) -> Result<(), GroupError> {
+        self.close().await;
+        let (node, group) = (self.host.groups.node().clone(), self.shard.group(generation));
+        self.host.groups.delete(group, async move { node.vacate_group(group).await }).await?;
+        tracing::info!(shard = self.shard.0, "deleted this node's copy, which the shard has removed");
+        self.forget(generation);
+        Ok(())
+    }
+
+    async fn put_aside(&mut self, generation: u32) -> Result<(), GroupError> {
+        self.close().await;
+        let mark = |marker: PathBuf| {
+            marker.parent().map_or(Ok(()), |folder| durable::create_dir_all(folder, 0o700))?;
+            durable::write(&marker, "The shard has a newer generation.\n", 0o600)
+        };
+        self.with_marker(generation, mark).await?;
+        tracing::warn!(
+            shard = self.shard.0,
+            generation,
+            "set this node's copy aside: the shard has a newer generation"
+        );
+        self.forget(generation);
+        self.set_aside.insert(generation);
+        self.host.copies.set(self.shard, generation, CopyState::SetAside);
+        Ok(())
+    }
+
+    async fn delete(&mut self) -> Result<(), GroupError> {
+        self.close().await;
+        // The application of a copy that never got a log may have left files, too.
+        let generations = self.host.copies.generations(self.shard);
+        for generation in &(&self.stored | &self.set_aside) | &generations {
+            let (node, group) = (self.host.groups.node().clone(), self.shard.group(generation));
+            match self.host.groups.delete(group, async move { node.force_delete_group(group).await }).await {
+                Ok(()) | Err(GroupError::Unknown { .. }) => self.forget(generation),
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(())
+    }
+
+    fn forget(&mut self, generation: u32) {
+        self.stored.remove(&generation);
+        self.run = Run::Closed;
+        self.host.copies.remove(self.shard, generation);
+    }
+
+    async fn with_marker<T: Send + 'static>(
+        &self,
+        generation: u32,
+        work: impl FnOnce(PathBuf) -> io::Result<T> + Send + 'static,
+    ) -> Result<T, GroupError> {
+        let folder = self.host.groups.folder(self.shard.group(generation));
+        let marker = folder.join(SET_ASIDE);
+        let _place = self.follower.reading.acquire().await;
+        let done = tokio::task::spawn_blocking(|| work(marker)).await.map_err(|_| GroupError::ShuttingDown)?;
+        Ok(done.map_err(|source| StartError::data_dir(&folder, source))?)
+    }
+}

@@ -1,0 +1,142 @@
+//! The tasks by which a node follows the map. Events drive them all, so an idle shard costs none of them any work.
+//!
+//! Each shard that concerns this node has a [keeper](keeper) of its own, so a slow shard holds up no other.
+
+mod keeper;
+mod leader;
+mod nodes;
+mod retry;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use raft_node_api::ShardId;
+use raft_node_replica::Replicated;
+use raft_node_runtime::GroupError;
+use tokio::sync::{Semaphore, mpsc, oneshot, watch};
+use tokio::time::sleep;
+
+use self::keeper::{Hold, Keeper};
+use self::retry::Retry;
+use crate::copies::CopyState;
+use crate::host::{Host, Known, Phase};
+use crate::steps::{CopyStep, copy_step};
+
+/// How long after its start a node serves no shard, unless the home group confirms its map.
+const CONFIRMATION_TIMEOUT: Duration = Duration::from_secs(3);
+/// Most new copies that the shards which this node leads fill at a time. After a repair, all of them want to.
+const FILLED_AT_A_TIME: usize = 8;
+/// Most keepers that work on files at a time. Each takes one of the runtime's threads for blocking work.
+const READ_AT_A_TIME: usize = 4;
+
+pub(crate) struct Follower<A> {
+    host: Arc<Host<A>>,
+    keepers: Mutex<BTreeMap<ShardId, KeeperHandle>>,
+    filling: Semaphore,
+    reading: Semaphore,
+}
+
+#[derive(Clone)]
+struct KeeperHandle {
+    wake: watch::Sender<()>,
+    holds: mpsc::UnboundedSender<Hold>,
+}
+
+impl<A: Replicated> Follower<A> {
+    /// Begins to open the copies on the disk, and to follow the map.
+    pub(crate) async fn start(host: Arc<Host<A>>) -> Result<Arc<Self>, GroupError> {
+        host.groups.finish_deletions().await?;
+        let mut stored: BTreeMap<ShardId, Vec<u32>> = BTreeMap::new();
+        for (shard, generation) in host.groups.node().stored_groups().await?.into_iter().filter_map(ShardId::of) {
+            // Before the node registers, so that the map hears of a copy that it lacks.
+            host.copies.set(shard, generation, CopyState::Opening);
+            stored.entry(shard).or_default().push(generation);
+        }
+        let filling = Semaphore::new(FILLED_AT_A_TIME);
+        let reading = Semaphore::new(READ_AT_A_TIME);
+        let follower = Arc::new(Follower { host: host.clone(), keepers: Mutex::default(), filling, reading });
+        for (shard, generations) in stored {
+            follower.keeper(shard, generations);
+        }
+        host.spawn(follower.clone().dispatch());
+        host.spawn(take_over_maps(host.clone()));
+        host.spawn(confirm(host.clone()));
+        host.spawn(nodes::register(host.clone()));
+        let planning = host.clone();
+        host.spawn(host.home.clone().while_leading(move |leadership| nodes::plan(planning.clone(), leadership)));
+        Ok(follower)
+    }
+
+    /// Closes this node's copy of a shard, and leaves the shard alone until the result is dropped. Then its keeper looks
+    /// at the disk again, and opens a copy that had failed, too.
+    #[allow(dead_code)]
+    pub(crate) async fn hold(self: &Arc<Self>, shard: ShardId) -> Result<oneshot::Sender<()>, GroupError> {
+        let (hold, held) = oneshot::channel();
+        let _ = self.keeper(shard, Vec::new()).holds.send(hold);
+        held.await.map_err(|_| GroupError::ShuttingDown)
+    }
+
+    /// The keeper of a shard. If there is none, one is started with the `stored` generations.
+    fn keeper(self: &Arc<Self>, shard: ShardId, stored: Vec<u32>) -> KeeperHandle {
+        let start = || {
+            let (wake, woken) = watch::channel(());
+            let (holds, asked) = mpsc::unbounded_channel();
+            self.host.spawn(Keeper::new(self.clone(), shard).run(stored, woken, asked));
+            KeeperHandle { wake, holds }
+        };
+        self.keepers.lock().entry(shard).or_insert_with(start).clone()
+    }
+
+    /// Wakes the keepers that a change of the map concerns.
+    async fn dispatch(self: Arc<Self>) {
+        let mut news = self.host.known.subscribe();
+        let mut before = Known::default();
+        while news.wait_for(|known| known.phase == Phase::Confirmed).await.is_ok() {
+            let now = news.borrow_and_update().clone();
+            let concerns_all = now.phase != before.phase || now.map.nodes != before.map.nodes;
+            let has_changed = |shard: &ShardId| {
+                concerns_all
+                    || now.map.shards.get(shard) != before.map.shards.get(shard)
+                    || now.map.deleted.contains(shard)
+            };
+            for (_, keeper) in self.keepers.lock().iter().filter(|(shard, _)| has_changed(shard)) {
+                keeper.wake.send_replace(());
+            }
+            for shard in now.map.shards.keys().filter(|shard| has_changed(shard)) {
+                if copy_step(&now.map, self.host.own, *shard, None) != CopyStep::Nothing {
+                    self.keeper(*shard, Vec::new());
+                }
+            }
+            before = now;
+            let _ = news.changed().await;
+        }
+    }
+}
+
+async fn take_over_maps<A: Replicated>(host: Arc<Host<A>>) {
+    let mut applied = host.home.events();
+    while host.refresh().await.is_ok() && applied.changed().await.is_ok() {}
+}
+
+/// Moves the node through its [phases](Phase).
+async fn confirm<A: Replicated>(host: Arc<Host<A>>) {
+    let confirmed = async {
+        let mut retry = Retry::default();
+        while let Err(error) = host.newest_map().await {
+            retry.after("get the newest map of the shards", None, &error);
+            // The call itself has waited for a leader, unless the node has stopped.
+            sleep(raft_node_cluster::route::LONGEST_PAUSE).await;
+        }
+    };
+    let timed_out = async {
+        sleep(CONFIRMATION_TIMEOUT).await;
+        host.known.send_if_modified(|known| {
+            let is_starting = known.phase == Phase::Starting;
+            known.phase = known.phase.max(Phase::Unconfirmed);
+            is_starting
+        });
+    };
+    tokio::join!(confirmed, timed_out);
+}

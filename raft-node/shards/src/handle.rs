@@ -1,0 +1,118 @@
+//! The handle through which a program uses its node.
+
+use std::fmt;
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use raft_core::NodeId;
+use raft_node_api::ShardId;
+use raft_node_replica::{Remote, Replica, ReplicaError, Replicated};
+use raft_node_runtime::{Fatal, Raft};
+use tokio::sync::Mutex;
+use tokio::time::Instant;
+
+use crate::copies::CopyState;
+use crate::follow::Follower;
+use crate::host::Host;
+use crate::overview::Placement;
+use crate::shard::Shard;
+
+/// A node that has copies of some shards, and reaches all of them. Every call works on any node.
+///
+/// Clones are handles to the same node. It runs until [`shutdown`](Self::shutdown) or a failure, whether handles are left
+/// or not. A copy whose application fails stops alone.
+pub struct Shards<A> {
+    pub(crate) host: Arc<Host<A>>,
+    #[allow(dead_code)]
+    pub(crate) follower: Arc<Follower<A>>,
+    /// For the shards that have no copy here.
+    remote: Remote<(), ()>,
+    /// Locked while a new shard is placed, so that each choice knows the earlier ones. It has the time until which
+    /// [`create`](Self::create) waits for members that are not in the map yet.
+    pub(crate) creating: Arc<Mutex<Option<Instant>>>,
+}
+
+impl<A: Replicated> Shards<A> {
+    pub(crate) fn new(host: Arc<Host<A>>, follower: Arc<Follower<A>>) -> Self {
+        let remote =
+            Remote::of_node(host.groups.home_router().forwarder.clone(), host.home.raft().group(), host.timeout());
+        Shards { host, follower, remote, creating: Arc::default() }
+    }
+
+    /// The id of this node.
+    pub fn id(&self) -> NodeId {
+        self.host.own.id
+    }
+
+    /// The way to a shard, wherever its copies are. It costs little, so there is no need to keep it.
+    pub fn shard(&self, shard: ShardId) -> Shard<A> {
+        Shard::new(self.host.clone(), self.remote.clone(), shard)
+    }
+
+    /// This node's copy of a shard, if it has one with a vote. It is for reads with a closure, and for events.
+    ///
+    /// The copy stops when it is moved away. Change its members only through [`move_copy`](Self::move_copy): the shard's
+    /// leader undoes other changes.
+    pub fn local(&self, shard: ShardId) -> Option<Replica<A>> {
+        self.host.serving(shard)
+    }
+
+    /// The shards of which this node has a copy, in their order. That includes copies which are being filled, or have failed.
+    pub fn local_shards(&self) -> Vec<ShardId> {
+        let copies = self.host.copies.all().into_iter().filter(|(_, state)| !matches!(state, CopyState::SetAside));
+        let mut shards: Vec<_> = copies.filter_map(|(group, _)| Some(ShardId::of(group)?.0)).collect();
+        shards.dedup();
+        shards
+    }
+
+    /// The map, with every change that was acknowledged before the call.
+    ///
+    /// # Errors
+    /// [`ReplicaError::Unavailable`] if a majority of all nodes does not answer, or [`ReplicaError::Stopped`].
+    pub async fn placement(&self) -> Result<Placement, ReplicaError> {
+        Ok(Placement::of(&*self.host.newest_map().await?))
+    }
+
+    /// Stops the node, and waits for its end. It first hands over the shards that it leads.
+    ///
+    /// # Errors
+    /// As for [`stopped`](Self::stopped).
+    pub async fn shutdown(&self) -> Result<(), Arc<Fatal>> {
+        self.host.home.shutdown().await
+    }
+
+    /// Waits until the node has stopped. This is how you learn of a failed disk.
+    ///
+    /// # Errors
+    /// The failure that made it stop, if it was not asked to.
+    pub async fn stopped(&self) -> Result<(), Arc<Fatal>> {
+        self.host.home.stopped().await
+    }
+
+    /// Where the node serves its metrics, if it does.
+    pub fn metrics_address(&self) -> Option<SocketAddr> {
+        self.host.home.metrics_address()
+    }
+
+    /// The home group, which keeps the map and has all nodes as members. For its status, and for the node's address.
+    pub fn raft(&self) -> &Raft {
+        self.host.home.raft()
+    }
+}
+
+impl<A> Clone for Shards<A> {
+    fn clone(&self) -> Self {
+        Shards {
+            host: self.host.clone(),
+            follower: self.follower.clone(),
+            remote: self.remote.clone(),
+            creating: self.creating.clone(),
+        }
+    }
+}
+
+impl<A> fmt::Debug for Shards<A> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Shards").field("id", &self.host.own.id).finish_non_exhaustive()
+    }
+}

@@ -1,0 +1,90 @@
+//! Where a request for a shard goes if this node cannot serve it.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+use raft_core::{GroupId, NodeId};
+use raft_node_api::ShardId;
+use raft_node_api::protocol::{Request, Response};
+use raft_node_replica::{Replica, Replicated};
+
+use crate::host::{Host, Phase};
+use crate::map::{Map, MapError};
+
+/// The other nodes that may have a copy.
+fn holders(map: &Map, shard: ShardId, own: NodeId) -> Vec<NodeId> {
+    match map.shards.get(&shard) {
+        Some(entry) => entry.holders().filter(|id| *id != own).collect(),
+        None => map.unlisted_holders(shard).filter(|id| *id != own).collect(),
+    }
+}
+
+/// Lets the commands that are in progress at `copy` go on in their sessions, after the shard has removed that copy.
+pub(crate) fn lead_on<A: Replicated>(host: &Arc<Host<A>>, shard: ShardId, copy: &Replica<A>) {
+    let weak = Arc::downgrade(host);
+    host.groups.set_detour(copy, move || {
+        let Some(host) = weak.upgrade().filter(|host| !host.has_stopped()) else { return Vec::new() };
+        // Also this node, to which the shard may have returned.
+        host.map().shards.get(&shard).map(|entry| entry.holders().collect()).unwrap_or_default()
+    });
+}
+
+/// Answers the requests that name no group which is open on this node.
+pub(crate) struct Resolver<A> {
+    host: Arc<Host<A>>,
+    /// Callers are sent to each holder in turn, since any of them may be down.
+    turn: AtomicUsize,
+}
+
+impl<A: Replicated> Resolver<A> {
+    pub(crate) fn new(host: Arc<Host<A>>) -> Self {
+        Resolver { host, turn: AtomicUsize::new(0) }
+    }
+
+    /// The group that serves the request here, or else the response. Only a group that is gone for good gets a final
+    /// [`Response::Refused`].
+    pub(crate) fn resolve(&self, request: &Request) -> Result<GroupId, Response> {
+        let no_shard = || Response::BadRequest(format!("group {} is no shard", request.group()));
+        let (shard, generation) = ShardId::of(request.group()).ok_or_else(no_shard)?;
+        let is_exact = generation != ShardId::ANY_GENERATION;
+        if !is_exact && let Some(copy) = self.host.serving(shard) {
+            return Ok(copy.raft().group());
+        }
+        let map = self.host.map();
+        let gone = |error: MapError| Response::Refused { later: false, why: error.to_string() };
+        match map.entry(shard) {
+            Ok(entry) if generation < entry.generation => {
+                Err(gone(MapError::Superseded { shard, generation: entry.generation }))
+            }
+            Err(error @ MapError::Deleted(_)) => Err(gone(error)),
+            // The question is about this node.
+            _ if matches!(request, Request::Status { .. }) => Err(Response::NoGroup),
+            Err(error) if map.unlisted_holders(shard).next().is_none() => Err(self.unknown(shard, &error)),
+            _ => {
+                let holders = holders(&map, shard, self.host.own.id);
+                let turn = self.turn.fetch_add(1, Ordering::Relaxed).checked_rem(holders.len());
+                Err(self.redirect(turn.map(|turn| holders[turn])))
+            }
+        }
+    }
+
+    /// This node's map may lag. Only the home group's leader says that there is no such shard.
+    fn unknown(&self, shard: ShardId, error: &MapError) -> Response {
+        let Host { home, known, own, .. } = &*self.host;
+        let leader = *home.raft().leader().borrow();
+        if leader != Some(own.id) {
+            return self.redirect(leader);
+        }
+        let is_confirmed = known.borrow().phase == Phase::Confirmed;
+        // The published map lags behind the state, and so behind what callers have been told.
+        if is_confirmed && home.read_stale(|map| !map.shards.contains_key(&shard)) == Ok(true) {
+            return Response::BadRequest(error.to_string());
+        }
+        self.redirect(None)
+    }
+
+    fn redirect(&self, node: Option<NodeId>) -> Response {
+        let hint = node.and_then(|node| Some((node, self.host.address(node)?)));
+        Response::NotLeader { hint }
+    }
+}

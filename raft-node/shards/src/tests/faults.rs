@@ -1,0 +1,128 @@
+//! Crashes, lost disks, a home group without a leader, and a map that does not know a copy.
+
+use super::*;
+use crate::copies::CopyState;
+use crate::map::Command;
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_move_outlasts_its_caller_and_a_crash_of_all_nodes() {
+    let mut cluster = start(4).await;
+    let (holders, others) = create(&node(&cluster, NodeId(1)), SHARD, 3).await;
+    let (from, to) = (holders[0], others[0]);
+    let caller = node(&cluster, from);
+    assert_eq!(caller.shard(SHARD).submit(5).await, Ok(5));
+    // So the move cannot end before the crash.
+    cluster.crash(to).await.unwrap();
+    tokio::select! {
+        outcome = caller.move_copy(SHARD, from, to) => panic!("{outcome:?}"),
+        () = until(async || caller.placement().await.unwrap().shards[&SHARD].wanted.contains(&to)) => {}
+    }
+    for id in holders {
+        cluster.crash(id).await.unwrap();
+    }
+    for id in (1..=4).map(NodeId) {
+        cluster.restart(id).await.unwrap();
+    }
+    assert!(!settled(&cluster).await.shards[&SHARD].voters.contains(&from));
+    assert_eq!(node(&cluster, to).shard(SHARD).query(()).await, Ok(5));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn shards_serve_while_the_home_group_has_no_leader_also_after_a_restart() {
+    let mut cluster = start(4).await;
+    let first = node(&cluster, NodeId(1));
+    let lone = ShardId(1);
+    let (lone_holders, _) = create(&first, lone, 1).await;
+    let (holders, _) = create(&first, SHARD, 3).await;
+    if lone_holders[0] != holders[0] {
+        first.move_copy(lone, lone_holders[0], holders[0]).await.unwrap();
+    }
+    settled(&cluster).await;
+    let survivors = [holders[0], holders[1]];
+    for id in survivors {
+        // Each has founded the shard, and has all of the map.
+        until(async || node(&cluster, id).local(SHARD).is_some()).await;
+        node(&cluster, id).placement().await.unwrap();
+    }
+    for id in (1..=4).map(NodeId).filter(|id| !survivors.contains(id)) {
+        cluster.crash(id).await.unwrap();
+    }
+    let mut sum = 0;
+    for restarts in [false, true] {
+        for id in survivors.into_iter().filter(|_| restarts) {
+            cluster.restart(id).await.unwrap();
+        }
+        for id in survivors {
+            sum += 1;
+            assert_eq!(node(&cluster, id).shard(SHARD).submit(1).await, Ok(sum));
+            assert_eq!(node(&cluster, id).shard(lone).submit(1).await, Ok(sum));
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_wiped_founder_joins_its_shards() {
+    let mut cluster = start(3).await;
+    let first = node(&cluster, NodeId(1));
+    for shard in (0..3).map(ShardId) {
+        first.create(shard, 3).await.unwrap();
+        first.shard(shard).submit(5).await.unwrap();
+    }
+    let wiped = cluster.wipe(NodeId(2)).await.unwrap();
+    for shard in (0..3).map(ShardId) {
+        until(async || wiped.local(shard).is_some_and(|copy| copy.raft().watch().borrow().identity != 0)).await;
+        assert_eq!(wiped.shard(shard).query(()).await, Ok(5));
+    }
+    settled(&cluster).await;
+    cluster.crash(NodeId(3)).await.unwrap();
+    assert_eq!(wiped.shard(ShardId(0)).submit(1).await, Ok(6));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_copy_that_the_map_lacks_is_kept_served_and_reported() {
+    let mut cluster = start(2).await;
+    let host = node(&cluster, NodeId(1)).host;
+    let options = host.groups.options().founders([NodeId(1)]);
+    let copy = host.groups.open(SHARD.group(1), options, (host.open)(SHARD)).await.unwrap();
+    assert_eq!(copy.submit(5).await, Ok(5));
+    let holder = cluster.restart(NodeId(1)).await.unwrap();
+
+    let other = node(&cluster, NodeId(2));
+    until(async || other.placement().await.unwrap().nodes[&NodeId(1)].unlisted.contains(&SHARD)).await;
+    assert_eq!(other.shard(SHARD).submit(1).await, Ok(6));
+    assert_refused(other.create(SHARD, 1).await, "which the map lacks");
+    other.delete(SHARD).await.unwrap();
+    until(async || holder.local_shards().is_empty()).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_copy_of_an_older_generation_stays_closed_without_a_map() {
+    let mut cluster = start(2).await;
+    let (holders, others) = create(&node(&cluster, NodeId(1)), SHARD, 1).await;
+    let founder = node(&cluster, others[0]).host;
+    let (id, disk) = (founder.own.id, founder.own.disk);
+    founder.submit(Command::Renew { shard: SHARD, generation: 2, founder: id, disk, wanted: vec![id] }).await.unwrap();
+    let is_aside = |node: &Shards<Counter>| matches!(node.host.copies.all()[..], [(_, CopyState::SetAside)]);
+    until(async || is_aside(&node(&cluster, holders[0]))).await;
+
+    cluster.crash(id).await.unwrap();
+    let holder = cluster.restart(holders[0]).await.unwrap();
+    until(async || is_aside(&holder)).await;
+    assert!(holder.host.groups.node().stored_groups().await.unwrap().contains(&SHARD.group(1)));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_shard_that_panics_stops_no_other_and_can_be_deleted() {
+    let cluster = start(1).await;
+    let only = node(&cluster, NodeId(1));
+    only.create(SHARD, 1).await.unwrap();
+    only.create(ShardId(1), 1).await.unwrap();
+    let poisoned = only.shard(SHARD);
+    let submitted = tokio::spawn(async move { poisoned.submit(POISON).await });
+    until(async || only.host.copies.all().iter().any(|(_, state)| matches!(state, CopyState::Failed(_)))).await;
+    assert_eq!(only.shard(ShardId(1)).submit(1).await, Ok(1));
+
+    only.delete(SHARD).await.unwrap();
+    assert!(submitted.await.unwrap().unwrap_err().may_have_effect());
+    until(async || only.local_shards() == [ShardId(1)]).await;
+}
