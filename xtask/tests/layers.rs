@@ -112,6 +112,28 @@ fn replica_imports_point_one_way() {
 }
 
 #[test]
+fn shards_imports_point_one_way() {
+    let layers = [
+        "map",
+        "copies",
+        "placement",
+        "steps",
+        "host",
+        "overview",
+        "route",
+        "follow",
+        "shard",
+        "handle",
+        "builder",
+        "leadership",
+        "placing",
+        "testing",
+        "tests",
+    ];
+    check("raft-node/shards", &layers);
+}
+
+#[test]
 fn kv_imports_point_one_way() {
     let layers = [
         "commands",
@@ -180,6 +202,7 @@ fn a_client_needs_no_rocksdb() {
 fn a_replica_needs_neither_the_store_nor_etcd() {
     assert!(depends_on("raft-node-etcd", "raft-node-kv"));
     assert!(!depends_on("raft-node-replica", "raft-node-kv"));
+    assert!(!depends_on("raft-node-shards", "raft-node-kv"));
     for package in ["raft-node-cluster", "raft-node-replica", "raft-node-kv"] {
         assert!(!depends_on(package, "etcd"), "{package}");
     }
