@@ -1,5 +1,6 @@
 //! Replicas beside the home group of their nodes.
 
+use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use futures_util::future::join_all;
@@ -168,6 +169,36 @@ async fn a_member_without_a_copy_is_served_and_a_stranger_is_not() {
     assert_eq!(copy.read(|sum| sum.0).await, Ok(102));
     let status = fetch_group(&nodes[1].home_router().forwarder, NodeId(1), ALIAS, Instant::now() + HOUR).await;
     assert_eq!(status.unwrap().members.len(), 1);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn groups_that_hang_stop_no_other() {
+    let cluster = cluster(1).await;
+    let nodes = [groups_of::<Sum>(&cluster, 1)];
+    let gate = Arc::new(tokio::sync::RwLock::new(()));
+    let closed = gate.write().await;
+    let mut waiting = Vec::new();
+    // More than the node has threads. Each has a command that waits for a query, and the query waits for the gate.
+    for group in (2..=18).map(GroupId) {
+        let copy = found(&nodes, group).await.remove(0);
+        copy.submit(1).await.unwrap();
+        let (tell, has_begun) = tokio::sync::oneshot::channel();
+        let (reader, gate) = (copy.clone(), gate.clone());
+        std::thread::spawn(move || reader.read_stale(|_| (tell.send(()), drop(gate.blocking_read()))));
+        has_begun.await.unwrap();
+        let before = copy.raft().status().await.unwrap().commit_index;
+        let writer = copy.clone();
+        waiting.push(tokio::spawn(async move { writer.raft().propose("hangs").await }));
+        while copy.raft().status().await.unwrap().commit_index == before {
+            sleep(POLL_INTERVAL).await;
+        }
+    }
+    assert_eq!(found(&nodes, ONE).await[0].submit(5).await, Ok(5));
+    assert_eq!(cluster.node(NodeId(1)).unwrap().submit(7).await, Ok(7));
+    drop(closed);
+    for write in waiting {
+        write.await.unwrap().unwrap();
+    }
 }
 
 /// Waits until the alarms with these ids have rung, without a word to the group.

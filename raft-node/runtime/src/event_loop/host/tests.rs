@@ -177,7 +177,7 @@ async fn a_machine_that_is_opened_too_late_is_not_dropped_by_the_loop() {
             }
         })
         .await;
-        assert_eq!(dropped.recv().expect("it is gone").as_deref(), Some("raft-farewell"), "{has_ended}");
+        assert_eq!(dropped.recv().expect("it is gone").as_deref(), Some("raft-applier"), "{has_ended}");
     }
 }
 
@@ -315,7 +315,7 @@ async fn the_outbox_is_emptied_before_the_loop_waits_or_yields() {
     assert!(matches!(collected(GROUPS_AT_A_TIME + 1, 1, 1).await[..], [1..=GROUPS_AT_A_TIME]));
 }
 
-/// Otherwise the job would come after the end, and the machine would be dropped where other groups wait for that.
+/// Otherwise the job would come after the end, when the machine is gone.
 #[tokio::test]
 async fn the_end_of_a_group_does_not_overtake_its_jobs_in_the_outbox() {
     let (sender, dropped) = channel();
@@ -327,7 +327,7 @@ async fn the_end_of_a_group_does_not_overtake_its_jobs_in_the_outbox() {
         host.end(GROUP, Ok(()));
         dropped.recv_timeout(Duration::from_secs(30))
     });
-    assert_eq!(thread.await, Ok(Some("raft-farewell".into())));
+    assert_eq!(thread.await, Ok(Some("raft-applier".into())));
 }
 
 /// Is gone for whoever comes without a batch.

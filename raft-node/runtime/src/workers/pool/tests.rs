@@ -1,10 +1,13 @@
+use std::sync::mpsc::{Sender, channel};
 use std::thread::{self, ThreadId};
+use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use raft_core::driver::Waiting;
 use raft_core::{Entries, EntryKind, LogIndex, Segment, Term};
 use raft_node_api::{Consistency, Replies, Work};
 
+use super::member::MAX_JOBS;
 use super::*;
 use crate::base::reply::{Outcome, ReplySink, RequestError, Responder};
 use crate::base::request::{ReadRequest, Stopped};
@@ -58,20 +61,14 @@ impl Drop for Bad {
     }
 }
 
-/// A panic while a machine is dropped must not end the thread, which other groups share.
+/// A panic while a machine is dropped must not break the pool, which other groups share.
 #[test]
-fn a_machine_may_panic_as_it_goes_also_when_it_was_being_restored() {
+fn a_machine_may_panic_as_it_goes() {
     let (inbox, _news) = Inbox::new();
     let stopped = tokio::sync::watch::channel(Stopped::default()).0;
-    let whom: Arc<dyn Served> = Arc::new(Bad);
-    let end = What::End(Farewell { group: GroupId::FIRST, result: Ok(()), stopped, inbox });
-    let waiting = VecDeque::from([Item { whom: whom.clone(), what: end }]);
-    let away = vec![(whom.clone(), waiting)];
-    let (leaving, gone) = channel();
-    let mut worker = Worker { away, ..Worker::new(leaving) };
-    worker.take(Item { whom, what: What::Restored });
-    assert!(worker.busy.is_empty() && worker.away.is_empty());
-    gone.try_recv().expect("nobody else has it").let_go();
+    let member = Member::new(GroupId::FIRST, Arc::new(Bad));
+    assert!(member.push(What::End(Farewell { group: GroupId::FIRST, result: Ok(()), stopped, inbox })));
+    assert!(!member.take_turn().is_ready);
 }
 
 /// Tells the test which thread has answered which request.
@@ -271,20 +268,32 @@ fn the_jobs_of_a_turn_share_what_the_loop_may_spend() {
 }
 
 #[test]
-fn each_thread_gets_its_part_of_a_batch_in_one_message_and_in_order() {
-    let (inbox, _news) = Inbox::new();
-    let (queues, threads): (Vec<_>, Vec<_>) = (0..2).map(|_| channel()).unzip();
-    let (pool, mut batch) = (Pool { queues }, Batch::new());
-    let admit = |group| pool.admit(GroupId(group), Applier::new(Start::bare(Gated(Arc::default()), &inbox)));
-    for mut group in (0..10).map(admit) {
-        assert!(group.submit(command(Responder::ignore()), &mut Spent::among(10), Some(&mut batch)));
-        assert!(group.order(Task::Cut, Some(&mut batch)));
+fn machines_that_hang_hold_up_no_other_and_keep_their_order() {
+    const HANGING: u64 = 3;
+    let ((inbox, _news), (sink, answers)) = (Inbox::new(), channel());
+    let (sink, gate) = (Arc::new(Answers(sink)), Arc::new(Mutex::new(())));
+    let (pool, threads) = Pool::spawn(1).expect("a thread");
+    let closed = gate.lock();
+    let mut batch = Batch::new();
+    for number in 0..=HANGING {
+        let gate = if number < HANGING { gate.clone() } else { Arc::default() };
+        let mut group = pool.admit(GroupId(number), Applier::new(Start::bare(Gated(gate), &inbox)));
+        for token in [2 * number, 2 * number + 1] {
+            assert!(group.submit(
+                command(Responder::new(sink.clone(), token)),
+                &mut Spent::among(10),
+                Some(&mut batch)
+            ));
+        }
     }
     assert!(batch.send());
-    let items: Vec<Item> = threads.into_iter().flat_map(|thread| thread.try_recv().expect("it has groups")).collect();
-    assert!(items.iter().map(|item| matches!(item.what, What::Job(_))).eq([true, false].repeat(10)));
-    let mut batch = Batch::new();
-    assert!(admit(0).order(Task::Cut, Some(&mut batch)) && !batch.send(), "the threads are gone");
+    let answer = |()| answers.recv_timeout(Duration::from_mins(1)).expect("an answer").0;
+    assert_eq!([(); 2].map(answer), [2 * HANGING, 2 * HANGING + 1]);
+    drop((closed, pool));
+    threads.into_iter().for_each(|thread| thread.join().expect("it ends"));
+    let mut late: Vec<u64> = answers.try_iter().map(|(token, _)| token).collect();
+    late.sort_by_key(|token| token / 2);
+    assert!(late.into_iter().eq(0..2 * HANGING));
 }
 
 #[test]
