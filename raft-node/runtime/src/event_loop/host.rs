@@ -620,6 +620,7 @@ impl<T: Transport> Host<T> {
     pub(crate) fn install_home(&mut self, opened: Opened) -> Result<(), GroupError> {
         self.home = Some(opened.group.stopped.subscribe());
         self.awaits_home = opened.group.binding.is_some();
+        self.outlets.roster.prefer_home();
         self.install(opened)
     }
 

@@ -33,6 +33,8 @@ pub(crate) struct Roster {
     /// Number of groups that look for unknown peers (`View::seeks`). Unless it is 0, the transport reports nodes that
     /// are no peers.
     seeking: usize,
+    /// Whether the first group is a home group, whose addresses count before those of the others.
+    has_home: bool,
     own: NodeId,
     /// What this node and the members say of themselves. It is forgotten when a member is removed: its id may come back
     /// with another node, at another address.
@@ -81,7 +83,7 @@ struct View {
 struct Link {
     /// Number of groups that need the link.
     groups: usize,
-    /// The address that a group has named last.
+    /// The address that the home group has, or else the one that a group has named last.
     address: String,
 }
 
@@ -98,7 +100,14 @@ impl Roster {
             own: own.0,
             told: [own].into(),
             seeking: 0,
+            has_home: false,
         }
+    }
+
+    /// Has the home group say where its members are. Another group may have slept through a move, or be founded with an
+    /// old address, and must not take the link to that node from all groups.
+    pub(crate) fn prefer_home(&mut self) {
+        self.has_home = true;
     }
 
     /// Has the senders of messages judged by their data directories. For a transport of the user's, before a group is
@@ -213,6 +222,8 @@ impl Roster {
         (at, membership): (LogIndex, &Membership),
         transport: &mut impl Transport,
     ) {
+        let home = self.views.get(&GroupId::FIRST).filter(|_| self.has_home && group != GroupId::FIRST);
+        let known_at_home: BTreeSet<NodeId> = home.iter().flat_map(|home| home.current.keys().copied()).collect();
         let Some(view) = self.views.get_mut(&group) else { return };
         if let Some(disks) = &mut self.disks {
             disks.follow(group, membership);
@@ -265,7 +276,7 @@ impl Roster {
                 Link { groups: 0, address: known.clone() }
             });
             link.groups += usize::from(!before.contains(id));
-            if view.current.contains_key(id) && link.address != known {
+            if view.current.contains_key(id) && !known_at_home.contains(id) && link.address != known {
                 changed = true;
                 link.address = known;
             }
@@ -568,6 +579,17 @@ mod tests {
         let info = MemberInfo::at("elsewhere:1").encode();
         roster.follow(GroupId(2), (LogIndex(1), &of(&[1, 2]).with_info(NodeId(2), info)), &mut transport);
         assert_eq!(transport.now[&2], "elsewhere:1");
+    }
+
+    #[test]
+    fn another_group_does_not_override_the_address_that_the_home_group_has() {
+        let mut roster = Roster::new(Addresses::new(), own(), Doorkeeper::default());
+        roster.prefer_home();
+        let mut transport = Peers::default();
+        let moved = of(&[1, 2]).with_info(NodeId(2), MemberInfo::at("elsewhere:1").encode());
+        roster.enter(GroupId::FIRST, ONE, (LogIndex(1), &moved), seen().0, &mut transport);
+        roster.enter(GroupId(2), ONE, (LogIndex(1), &of(&[1, 2, 3])), seen().0, &mut transport);
+        assert_eq!([&transport.now[&2], &transport.now[&3]], ["elsewhere:1", "host-3:7000"]);
     }
 
     /// The log of a node that joins begins with memberships of long ago. The present leader stays a peer until the log
