@@ -141,7 +141,8 @@ async fn leave_behind<const USES_TIME: bool>(cluster: &TestCluster<Alarms<USES_T
         let snapshot = other.raft().snapshot().await.unwrap();
         soon(async {
             while other.raft().status().await.unwrap().log_start.index < snapshot {
-                other.raft().compact_log();
+                // `compact_log` would wait for the node that is cut off, until that has been silent for 30 s.
+                other.raft().snapshot().await.unwrap();
                 sleep(POLL_INTERVAL).await;
             }
         })
