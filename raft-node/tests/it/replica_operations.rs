@@ -7,7 +7,7 @@ use std::process::Command;
 
 use raft_node::client::{Service, ServiceLimits};
 use raft_node::testing::{TestCluster, TestError};
-use raft_node::{App, NodeId, Raft, Replica, TlsIdentity, VerifyError, pki};
+use raft_node::{App, NodeId, Raft, Replica, ReplicaError, TlsIdentity, VerifyError, pki};
 use serde::{Deserialize, Serialize};
 use tempfile::TempDir;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -63,6 +63,28 @@ async fn an_apply_that_depends_on_the_order_of_a_hash_set_is_found() {
     assert_eq!(error.to_string(), "the states differ: node 1 against node 2 against node 3");
     assert!(matches!(cluster.verify().await, Err(TestError::Verify(VerifyError::Differ { .. }))));
     assert!(matches!(cluster.compare().await, Err(TestError::Differs(..))));
+}
+
+#[tokio::test]
+async fn a_recovered_replica_has_its_state_and_tells_a_reader_of_lost_changes_that_it_has_missed_some() {
+    let site = Site::new(2);
+    let builder = || site.builder(Numbers::<true>::default(), 1, &[1]).keep_changes(1 << 20);
+    let one = builder().start().await.unwrap();
+    let (last, ()) = one.submit_with_index(Change::Fill).await.unwrap();
+    one.shutdown().await.unwrap();
+    builder().survivor_async().await.unwrap().recover_async().await.unwrap();
+
+    let one = builder().start().await.unwrap();
+    for _ in 0..10 {
+        one.submit(Change::MakeSlow).await.unwrap();
+    }
+    let lost = raft_node::LogIndex(last.0 + 5);
+    assert!(matches!(one.changes_after(lost).next().await, Err(ReplicaError::Missed { .. })));
+    let two = site.builder(Numbers::<true>::default(), 2, &[]).start().await.unwrap();
+    one.add_voter(two.id(), site.address(2)).await.unwrap();
+    assert_eq!(two.read(|numbers| numbers.0.len()).await, Ok(201));
+    two.shutdown().await.unwrap();
+    one.shutdown().await.unwrap();
 }
 
 #[tokio::test]

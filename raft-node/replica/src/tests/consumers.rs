@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::FutureExt as _;
 use futures_util::future::join_all;
 use parking_lot::Mutex;
 use raft_core::{LogIndex, NodeId};
@@ -207,7 +208,16 @@ async fn a_remote_stream_goes_on_without_a_gap_whichever_node_is_cut_off() {
     for id in 1..=3 {
         cluster.isolate(NodeId(id));
         let (index, _) = cluster.leader().await.unwrap().submit_with_index(Command::Note(id)).await.unwrap();
-        let change = soon(changes.next()).await.unwrap();
+        // A poll outlasts the futures that are dropped.
+        let impatient = async {
+            loop {
+                if let Some(change) = changes.next().now_or_never() {
+                    break change;
+                }
+                sleep(POLL_INTERVAL).await;
+            }
+        };
+        let change = soon(impatient).await.unwrap();
         assert_eq!((change.index, change.command), (index, Some(Command::Note(id))));
         cluster.reconnect(NodeId(id));
     }
