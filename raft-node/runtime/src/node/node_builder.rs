@@ -91,7 +91,9 @@ impl NodeBuilder {
         self
     }
 
-    /// Number of threads for the state machines. Each thread serves a part of the groups. Default: 1.
+    /// Number of threads for the state machines. The groups take turns on them. Default: 1.
+    ///
+    /// While all are stuck in slow state machines and other groups wait, the node starts up to 256 more.
     pub fn applier_threads(mut self, threads: usize) -> Self {
         self.start.applier_threads = threads;
         self
