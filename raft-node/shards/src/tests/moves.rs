@@ -1,4 +1,8 @@
 //! Moves, drains, balances, zones and leaders.
+//!
+//! A `verify` fails if the leader changes meanwhile, as it may after a move. So the tests repeat it. States that differ stay so.
+
+use raft_node_runtime::SnapshotPolicy;
 
 use super::*;
 
@@ -25,7 +29,7 @@ async fn copies_move_away_and_back_while_each_command_counts_once() {
     let count = load.end().await;
     for id in (1..=4).map(NodeId) {
         assert_eq!(node(&cluster, id).shard(SHARD).query(()).await, Ok(count));
-        node(&cluster, id).shard(SHARD).verify().await.unwrap();
+        until(async || node(&cluster, id).shard(SHARD).verify().await.is_ok()).await;
     }
 }
 
@@ -43,17 +47,31 @@ async fn a_command_in_progress_outlasts_the_copy_at_which_it_began() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_founder_that_has_missed_its_removal_returns() {
-    let mut cluster = start(4).await;
+    let policy = SnapshotPolicy { keep_entries: 0, lag_bytes: 0, ..SnapshotPolicy::default() };
+    let mut cluster = start_with(4, move |_| builder().snapshot_policy(policy.clone())).await;
     let (holders, others) = create(&node(&cluster, NodeId(1)), SHARD, 3).await;
     let (away, caller) = (holders[2], node(&cluster, others[0]));
     caller.shard(SHARD).submit(1).await.unwrap();
     until(async || node(&cluster, away).local(SHARD).is_some_and(|copy| copy.read_stale(|sum| sum.0) == Ok(1))).await;
     cluster.crash(away).await.unwrap();
     caller.move_copy(SHARD, away, others[0]).await.unwrap();
+    // A leader whose log still has the removal would tell the founder of it.
+    for id in [holders[0], holders[1], others[0]] {
+        until(async || node(&cluster, id).local(SHARD).is_some()).await;
+        let copy = node(&cluster, id).local(SHARD).unwrap();
+        copy.submit(1).await.unwrap();
+        copy.ready().await.unwrap();
+        let snapshot = copy.raft().snapshot().await.unwrap();
+        until(async || {
+            copy.raft().compact_log();
+            copy.raft().status().await.unwrap().log_start.index >= snapshot
+        })
+        .await;
+    }
     caller.host.submit(crate::map::Command::Move { shard: SHARD, from: others[0], to: away }).await.unwrap();
     cluster.restart(away).await.unwrap();
     assert!(settled(&cluster).await.shards[&SHARD].voters.contains(&away));
-    cluster.verify().await.unwrap();
+    until(async || cluster.verify().await.is_ok()).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -84,7 +102,7 @@ async fn a_cluster_grows_balances_spreads_its_leaders_and_shrinks() {
     // The node that was added founds a shard, too.
     assert!(create(&first, SHARD, 4).await.0.contains(&new));
     settled(&cluster).await;
-    cluster.verify().await.unwrap();
+    until(async || cluster.verify().await.is_ok()).await;
     first.delete(SHARD).await.unwrap();
 
     cluster.crash(NodeId(2)).await.unwrap();
