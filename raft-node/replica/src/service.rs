@@ -5,7 +5,9 @@ use std::io;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use raft_net::ClientConnection;
 use raft_node_api::protocol::{Request, Response};
+use raft_node_cluster::backups::Backups;
 use raft_node_cluster::node::{FutureResponse, GroupService};
 use raft_node_cluster::route::Router;
 use raft_node_runtime::server::{Checker, Taker};
@@ -19,11 +21,12 @@ pub(super) struct ReplicaService<A> {
     pub(super) router: Arc<Router>,
     shared: Arc<Shared>,
     clients: Arc<Clients<A>>,
+    backups: Arc<Backups>,
 }
 
 impl<A> ReplicaService<A> {
     pub(super) fn new(router: Arc<Router>, shared: Arc<Shared>, clients: Arc<Clients<A>>) -> Arc<Self> {
-        Arc::new(ReplicaService { router, shared, clients })
+        Arc::new(ReplicaService { router, shared, clients, backups: Arc::default() })
     }
 }
 
@@ -37,6 +40,10 @@ impl<A: Application> GroupService for ReplicaService<A> {
     }
 
     fn handle(self: &Arc<Self>, caller: &str, request: &Request) -> Result<Option<FutureResponse>, Response> {
+        // Only for the node that backs up all shards. A backup would show a client the whole state.
+        if matches!(request, Request::Backup { .. }) && ClientConnection::node_named(caller).is_some() {
+            return Ok(self.backups.handle(&self.router.raft, caller, request));
+        }
         Ok(peer_changes::answer(&self.shared, caller, request))
     }
 
@@ -59,7 +66,14 @@ impl<A: Application> GroupService for ReplicaService<A> {
                 timekeeper::run(router.clone(), shared.clone()).await;
             }
         };
+        // A group that stops waits for its backups. Its channels close before that.
+        let end_backups = async {
+            let mut leader = router.raft.leader();
+            while leader.changed().await.is_ok() {}
+            self.backups.stop();
+        };
         tokio::join!(
+            end_backups,
             verify::end_replay(router.raft.clone(), shared.clone()),
             shared.events.clone().follow(router.raft.clone()),
             keep_time,
