@@ -84,8 +84,16 @@ impl<A: Replicated> Replica<A> {
     /// # Errors
     /// As for [`ReplicaBuilder::start`]. If the error is about damage, the log says why there was no repair.
     pub async fn start_with_repair(mut builder: impl FnMut() -> ReplicaBuilder<A>) -> Result<Self, StartError> {
+        Self::try_start_with_repair(|| Ok(builder())).await
+    }
+
+    /// The same, with a `builder` that may fail.
+    #[doc(hidden)]
+    pub async fn try_start_with_repair(
+        mut builder: impl FnMut() -> Result<ReplicaBuilder<A>, StartError>,
+    ) -> Result<Self, StartError> {
         loop {
-            let (builder, node) = builder().open_node()?;
+            let (builder, node) = builder()?.open_node()?;
             match builder.start_on(&node).await {
                 Err(error) if error.is_damage() => {
                     if let Err(why) = node.prepare_repair(&Cause::Damage(error.to_string())).await {

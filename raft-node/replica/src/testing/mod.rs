@@ -173,7 +173,7 @@ impl<A: Tested> TestCluster<A> {
             cluster.addresses.insert(id, cluster.network.add(id)?.to_string());
         }
         for id in (1..=nodes).map(NodeId) {
-            cluster.launch(id).await?;
+            cluster.launch(id, false).await?;
         }
         cluster.leader().await?;
         Ok(cluster)
@@ -258,7 +258,19 @@ impl<A: Tested> TestCluster<A> {
         if self.running.contains_key(&id) {
             self.crash(id).await?;
         }
-        self.launch(id).await
+        self.launch(id, false).await
+    }
+
+    /// Like [`restart`](Self::restart), as [`Replica::start_with_repair`] does it. Damage the node's
+    /// [directory](Self::data_dir) after a [crash](Self::crash), and then call this.
+    ///
+    /// # Errors
+    /// As for `restart`; also if the node is damaged, and the others need it.
+    pub async fn restart_with_repair(&mut self, id: NodeId) -> Result<A::Node, TestError> {
+        if self.running.contains_key(&id) {
+            self.crash(id).await?;
+        }
+        self.launch(id, true).await
     }
 
     /// Starts one more node, which waits to be [added](Replica::add_voter). Returns its id and its address.
@@ -269,7 +281,7 @@ impl<A: Tested> TestCluster<A> {
         let id = NodeId(self.addresses.len() as u64 + 1);
         let address = self.network.add(id)?.to_string();
         self.addresses.insert(id, address.clone());
-        self.launch(id).await?;
+        self.launch(id, false).await?;
         Ok((id, address))
     }
 
@@ -287,7 +299,7 @@ impl<A: Tested> TestCluster<A> {
         let members = leader.raft().status().await.map_err(|_| ReplicaError::Stopped)?.membership;
         std::fs::remove_dir_all(self.data_dir(id))?;
         self.wiped.insert(id);
-        let node = self.launch(id).await?;
+        let node = self.launch(id, false).await?;
         if members.is_voter(id) {
             leader.replace_member(id, id, &address).await?;
         } else {
@@ -322,22 +334,32 @@ impl<A: Tested> TestCluster<A> {
         self.running.values().filter(|node| !self.network.is_isolated(node.id()))
     }
 
-    async fn launch(&mut self, id: NodeId) -> Result<A::Node, TestError> {
+    async fn launch(&mut self, id: NodeId, repairs: bool) -> Result<A::Node, TestError> {
         if !self.addresses.contains_key(&id) {
             return Err(TestError::NotRunning(id));
         }
         let own = self.authority.issue_node(CLUSTER, id, DEFAULT_VALIDITY)?;
         let tls = TlsIdentity::from_pem(&self.authority.credentials().cert_pem, &own.cert_pem, &own.key_pem);
-        let peers = self.addresses.clone().into_iter().filter(|(peer, _)| peer.0 <= self.founders || *peer == id);
-        let Parts { home, finish } = (self.builder)(id)?;
-        let builder = home
-            .tls(tls.map_err(PkiError::from)?)
-            .data_dir(self.data_dir(id))
-            .listen(SocketAddr::from((Ipv4Addr::LOCALHOST, 0)))
-            .peers(peers)
-            .join(id.0 > self.founders || self.wiped.contains(&id));
-        builder.shared.clock.set_offset(self.clock_offsets.of(id));
-        let home = builder.start().await?;
+        let tls = tls.map_err(PkiError::from)?;
+        let describe = || -> Result<Parts<A>, StartError> {
+            let peers = self.addresses.clone().into_iter().filter(|(peer, _)| peer.0 <= self.founders || *peer == id);
+            let Parts { home, finish } = (self.builder)(id)?;
+            let home = home
+                .tls(tls.clone())
+                .data_dir(self.data_dir(id))
+                .listen(SocketAddr::from((Ipv4Addr::LOCALHOST, 0)))
+                .peers(peers)
+                .join(id.0 > self.founders || self.wiped.contains(&id));
+            home.shared.clock.set_offset(self.clock_offsets.of(id));
+            Ok(Parts { home, finish })
+        };
+        let Parts { home, finish } = describe()?;
+        let home = match home.start().await {
+            Err(error) if repairs && error.is_damage() => {
+                Replica::try_start_with_repair(|| Ok(describe()?.home)).await?
+            }
+            started => started?,
+        };
         let node = finish(home.clone()).await?;
         self.network.attach(id, home.raft().address(), home.forwarding_port());
         self.reconnect(id);
