@@ -60,9 +60,21 @@ pub enum Command {
         generation: u32,
         members: Reported,
     },
+    /// Hands out a generation. This alone cannot be repeated, so that only one caller gets it.
+    Reserve {
+        generation: u32,
+    },
+    /// Keeps the ids of a backup's `shards` for it, and takes over the ids that were `deleted`.
+    Restore {
+        backup: u64,
+        shards: BTreeSet<ShardId>,
+        deleted: BTreeSet<ShardId>,
+    },
     /// Begins a higher generation, or a shard that the map lacks, from a group that is on the disk of `founder`.
     Renew {
         shard: ShardId,
+        /// The generation that it replaces. Another one may have acknowledged commands that the founder has not seen.
+        after: Option<u32>,
         generation: u32,
         founder: NodeId,
         disk: u64,
@@ -83,6 +95,12 @@ pub enum MapError {
     Unlisted { shard: ShardId, node: NodeId },
     #[error("shard {shard} has generation {generation} already")]
     Superseded { shard: ShardId, generation: u32 },
+    #[error("the generation has been handed out")]
+    Reserved,
+    #[error("shard {0} is yet to be restored from a backup: repeat that restore")]
+    Restoring(ShardId),
+    #[error("the id of shard {0} is in use, or was: restore the backup in a new cluster, before any shard is created")]
+    Used(ShardId),
     #[error("a shard has 1 to {MAX_COPIES} copies, each on another node")]
     Copies,
     #[error("shard {shard} needs {copies} nodes, but only {nodes} would take copies: add a node first")]
@@ -133,8 +151,14 @@ impl App for Map {
                 entry.wanted.swap(0, place);
             }
             Command::Report { shard, generation, members } => self.report(shard, generation, members)?,
-            Command::Renew { shard, generation, founder, disk, wanted } => {
-                self.renew(shard, ShardEntry::new(generation, wanted, [(founder, disk)].into(), true))?;
+            Command::Reserve { generation } if generation <= self.reserved_generation => {
+                return Err(MapError::Reserved);
+            }
+            Command::Reserve { generation } if generation == ShardId::ANY_GENERATION => return Err(MapError::Full),
+            Command::Reserve { generation } => self.reserved_generation = generation,
+            Command::Restore { backup, shards, deleted } => self.begin_restore(backup, shards, deleted)?,
+            Command::Renew { shard, after, generation, founder, disk, wanted } => {
+                self.renew(shard, after, ShardEntry::new(generation, wanted, [(founder, disk)].into(), true))?;
             }
         }
         Ok(())
@@ -228,6 +252,9 @@ impl Map {
             return if copies == nodes.len() { Ok(()) } else { Err(MapError::Exists { shard, copies }) };
         }
         self.check_new(shard, &nodes)?;
+        if self.is_to_be_restored(shard) {
+            return Err(MapError::Restoring(shard));
+        }
         // An empty shard would hide the data of that copy.
         if let Some(node) = self.unlisted_holders(shard).next() {
             return Err(MapError::Unlisted { shard, node });
@@ -251,8 +278,10 @@ impl Map {
         nodes.iter().find(|id| !self.nodes.contains_key(id)).map_or(Ok(()), |id| Err(MapError::NoNode(*id)))
     }
 
-    fn renew(&mut self, shard: ShardId, new: ShardEntry) -> Result<(), MapError> {
-        if let Some(old) = self.shards.get(&shard).filter(|old| old.generation >= new.generation) {
+    fn renew(&mut self, shard: ShardId, after: Option<u32>, new: ShardEntry) -> Result<(), MapError> {
+        if let Some(old) =
+            self.shards.get(&shard).filter(|old| old.generation >= new.generation || Some(old.generation) != after)
+        {
             let is_repeated = old.generation == new.generation && old.is_seeded && old.founders == new.founders;
             return if is_repeated { Ok(()) } else { Err(MapError::Superseded { shard, generation: old.generation }) };
         }
@@ -264,6 +293,7 @@ impl Map {
             return Err(MapError::NoTarget(*node));
         }
         self.shards.insert(shard, Arc::new(new));
+        self.stop_restoring(shard);
         Ok(())
     }
 
@@ -275,6 +305,7 @@ impl Map {
             return Err(MapError::NoShard(shard));
         }
         Arc::make_mut(&mut self.deleted).insert(shard);
+        self.stop_restoring(shard);
         Ok(())
     }
 

@@ -4,6 +4,7 @@
 //! [upgrades](raft_node_replica::App#upgrades) hold. Commands name their nodes, so placement can change between versions.
 
 mod command;
+mod restore;
 mod stored;
 #[cfg(test)]
 pub(crate) mod tests;
@@ -33,6 +34,9 @@ pub struct Map {
     /// How often a balance was asked for. One is under way while this is ahead of `balances_done`.
     pub(crate) balances_asked: u64,
     pub(crate) balances_done: u64,
+    /// The highest generation that was handed out to a recovery or a restore, of any shard.
+    pub(crate) reserved_generation: u32,
+    pub(crate) restore: Option<restore::Restore>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -41,7 +41,14 @@ pub(crate) fn lose(node: u64) -> Command {
 }
 
 pub(crate) fn renew(generation: u32, founder: u64, wanted: &[u64]) -> Command {
-    Command::Renew { shard: SHARD, generation, founder: NodeId(founder), disk: 100 + founder, wanted: ids(wanted) }
+    Command::Renew {
+        shard: SHARD,
+        after: Some(1),
+        generation,
+        founder: NodeId(founder),
+        disk: 100 + founder,
+        wanted: ids(wanted),
+    }
 }
 
 pub(crate) fn after(mut map: Map, commands: impl IntoIterator<Item = Command>) -> Map {
@@ -58,6 +65,11 @@ fn unlisted(node: u64, shard: ShardId) -> Command {
     }
 }
 
+fn restore(backup: u64, shards: &[u32], deleted: &[u32]) -> Command {
+    let [shards, deleted] = [shards, deleted].map(|ids| ids.iter().copied().map(ShardId).collect());
+    Command::Restore { backup, shards, deleted }
+}
+
 /// One command of each kind, for a map with four nodes.
 fn history() -> Vec<Command> {
     vec![
@@ -72,14 +84,25 @@ fn history() -> Vec<Command> {
         Command::Balance,
         Command::Balanced { asked: 1 },
         Command::Delete { shard: ShardId(8) },
-        Command::Renew { shard: ShardId(9), generation: 2, founder: NodeId(1), disk: 101, wanted: ids(&[1, 2]) },
+        Command::Reserve { generation: 2 },
+        restore(1, &[9, 10], &[11]),
+        Command::Renew {
+            shard: ShardId(9),
+            after: None,
+            generation: 2,
+            founder: NodeId(1),
+            disk: 101,
+            wanted: ids(&[1, 2]),
+        },
     ]
 }
 
 #[test]
 fn a_command_that_is_repeated_changes_nothing() {
     let mut map = with_nodes(4);
-    for command in history().into_iter().filter(|command| *command != Command::Balance) {
+    for command in
+        history().into_iter().filter(|command| !matches!(command, Command::Balance | Command::Reserve { .. }))
+    {
         map.apply(command.clone()).unwrap();
         assert_eq!(after(map.clone(), [command]), map);
     }
@@ -106,6 +129,14 @@ fn a_refused_command_names_its_cause_and_changes_nothing() {
     for (before, command, error) in [
         (vec![], create(&[1, 2]), Exists { shard, copies: 3 }),
         (vec![], create_other(&[]), Copies),
+        (vec![Command::Reserve { generation: 2 }], Command::Reserve { generation: 2 }, MapError::Reserved),
+        (vec![renew(2, 1, &[1])], renew(3, 2, &[2]), MapError::Superseded { shard, generation: 2 }),
+        (vec![], restore(1, &[7], &[]), MapError::Used(shard)),
+        (vec![], restore(1, &[], &[7]), MapError::Used(shard)),
+        (vec![unlisted(1, other)], restore(1, &[], &[8]), MapError::Used(other)),
+        (vec![Command::Delete { shard }], restore(1, &[7], &[]), MapError::Used(shard)),
+        (vec![restore(1, &[8], &[])], create_other(&[1]), MapError::Restoring(other)),
+        (vec![restore(1, &[8], &[])], restore(2, &[9], &[]), MapError::Restoring(other)),
         (vec![], create_other(&[1, 1]), Copies),
         (vec![], create_other(&[1, 9]), NoNode(node(9))),
         (vec![lose(4)], create_other(&[4]), NoTarget(node(4))),

@@ -101,7 +101,10 @@ async fn a_copy_of_an_older_generation_stays_closed_without_a_map() {
     let (holders, others) = create(&node(&cluster, NodeId(1)), SHARD, 1).await;
     let founder = node(&cluster, others[0]).host;
     let (id, disk) = (founder.own.id, founder.own.disk);
-    founder.submit(Command::Renew { shard: SHARD, generation: 2, founder: id, disk, wanted: vec![id] }).await.unwrap();
+    founder
+        .submit(Command::Renew { shard: SHARD, after: Some(1), generation: 2, founder: id, disk, wanted: vec![id] })
+        .await
+        .unwrap();
     let is_aside = |node: &Shards<Counter>| matches!(node.host.copies.all()[..], [(_, CopyState::SetAside)]);
     until(async || is_aside(&node(&cluster, holders[0]))).await;
 

@@ -1,0 +1,56 @@
+//! The part of the map in the restore of a backup.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use raft_node_api::ShardId;
+use serde::{Deserialize, Serialize};
+
+use super::{MAX_IDS, MAX_SHARDS, Map, MapError};
+
+/// The backup that was restored last, or is being restored.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Restore {
+    backup: u64,
+    /// Its shards that are not in the map yet. An empty shard must not take their place.
+    pub(crate) pending: BTreeSet<ShardId>,
+}
+
+impl Map {
+    pub(crate) fn is_to_be_restored(&self, shard: ShardId) -> bool {
+        self.restore.as_ref().is_some_and(|restore| restore.pending.contains(&shard))
+    }
+
+    pub(super) fn stop_restoring(&mut self, shard: ShardId) {
+        if let Some(restore) = &mut self.restore {
+            restore.pending.remove(&shard);
+        }
+    }
+
+    pub(super) fn begin_restore(
+        &mut self,
+        backup: u64,
+        shards: BTreeSet<ShardId>,
+        deleted: BTreeSet<ShardId>,
+    ) -> Result<(), MapError> {
+        match &self.restore {
+            Some(restore) if restore.backup == backup => return Ok(()),
+            Some(Restore { pending, .. }) => pending.first().map_or(Ok(()), |id| Err(MapError::Restoring(*id)))?,
+            None => {}
+        }
+        let unlisted = self.nodes.values().flat_map(|node| &node.unlisted).filter_map(|group| ShardId::of(*group));
+        let present = self.shards.keys().copied().chain(unlisted.map(|(shard, _)| shard));
+        // To take over the id of a deleted shard would delete a present one.
+        let mut used = present.filter(|shard| shards.contains(shard) || deleted.contains(shard));
+        if let Some(shard) = used.next().or_else(|| shards.intersection(&self.deleted).next().copied()) {
+            return Err(MapError::Used(shard));
+        }
+        let all = self.shards.len() + shards.len();
+        if all > MAX_SHARDS || all + self.deleted.len() + deleted.len() > MAX_IDS {
+            return Err(MapError::Full);
+        }
+        Arc::make_mut(&mut self.deleted).extend(deleted);
+        self.restore = Some(Restore { backup, pending: shards });
+        Ok(())
+    }
+}
