@@ -84,7 +84,7 @@ pub use raft_node_replica::{
     EventError, Leadership, OnDisk, Queries, Record, Remote, RemoteChanges, RemoteOptions, Replica, ReplicaBuilder,
     ReplicaError, Replicated, SnapshotWriter, VerifyError, View, checksum, snapshot_checksum, testing,
 };
-pub use raft_node_shards::{NodePlacement, Placement, Shard, ShardId, ShardPlacement, Shards, ShardsBuilder};
+pub use raft_node_shards::{NodePlacement, Placement, Shard, ShardId, ShardPlacement, Shards, ShardsBuilder, Trouble};
 // So that this crate is the only one to depend on.
 pub use {bytes, raft_core, raft_net, raft_storage};
 

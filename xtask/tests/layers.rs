@@ -123,11 +123,13 @@ fn shards_imports_point_one_way() {
         "route",
         "follow",
         "shard",
+        "troubles",
         "handle",
         "builder",
         "leadership",
         "placing",
         "testing",
+        "operation",
         "tests",
     ];
     check("raft-node/shards", &layers);

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use raft_node_api::{MemberInfo, ShardId};
 use raft_node_replica::groups::{GroupSettings, Groups, Opener};
 use raft_node_replica::{App, AppError, Call, DiskApp, OnDisk, Queries, Replica, ReplicaBuilder, Replicated};
-use raft_node_runtime::{GroupError, StartError};
+use raft_node_runtime::{GroupError, StartError, Survivor};
 use tokio::sync::watch;
 
 use crate::copies::Copies;
@@ -110,6 +110,15 @@ impl<A: Replicated> ShardsBuilder<A> {
         rest.start(home.start().await?).await
     }
 
+    /// Opens a stopped node, to make it the only voter of the home group after most nodes are lost: see
+    /// [`ReplicaBuilder::survivor_async`]. Each shard is then [recovered](Shards::recover) by itself.
+    ///
+    /// # Errors
+    /// As there.
+    pub async fn survivor_async(self) -> Result<Survivor, StartError> {
+        self.split()?.0.survivor_async().await
+    }
+
     /// The builder of the home group, and the rest.
     pub(crate) fn split(self) -> Result<(ReplicaBuilder<Map>, Rest<A>), StartError> {
         if let Some(Err(why)) = self.zone.as_deref().map(MemberInfo::check_name) {
@@ -117,6 +126,25 @@ impl<A: Replicated> ShardsBuilder<A> {
         }
         let (home, settings) = self.base.with_home(Map::default());
         Ok((home, Rest { settings, open: self.open, zone: self.zone, answers_queries: self.answers_queries }))
+    }
+}
+
+impl<A: Replicated> Shards<A> {
+    /// Like [`Replica::start_with_repair`]. The files of a damaged node are set aside only after each of its shards has
+    /// committed its removal, and the home group last. The node then comes back, and gets new copies.
+    ///
+    /// # Errors
+    /// As for [`ShardsBuilder::start`]. If the error is about damage, the log says why there was no repair, and names the
+    /// shard that needs this node.
+    pub async fn start_with_repair(mut builder: impl FnMut() -> ShardsBuilder<A>) -> Result<Self, StartError> {
+        let mut last = None;
+        let home = Replica::try_start_with_repair(|| {
+            let (home, rest) = builder().split()?;
+            last = Some(rest);
+            Ok(home)
+        });
+        let home = home.await?;
+        last.ok_or(StartError::Died)?.start(home).await
     }
 }
 

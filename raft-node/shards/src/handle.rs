@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use raft_core::NodeId;
 use raft_node_api::ShardId;
+use raft_node_cluster::trouble::Trouble;
 use raft_node_replica::{Remote, Replica, ReplicaError, Replicated};
 use raft_node_runtime::{Fatal, Raft};
 use tokio::sync::Mutex;
@@ -16,6 +17,7 @@ use crate::follow::Follower;
 use crate::host::Host;
 use crate::overview::Placement;
 use crate::shard::Shard;
+use crate::troubles::{self, Findings};
 
 /// A node that has copies of some shards, and reaches all of them. Every call works on any node.
 ///
@@ -23,8 +25,8 @@ use crate::shard::Shard;
 /// or not. A copy whose application fails stops alone.
 pub struct Shards<A> {
     pub(crate) host: Arc<Host<A>>,
-    #[allow(dead_code)]
     pub(crate) follower: Arc<Follower<A>>,
+    findings: Arc<parking_lot::Mutex<Findings>>,
     /// For the shards that have no copy here.
     remote: Remote<(), ()>,
     /// Locked while a new shard is placed, so that each choice knows the earlier ones. It has the time until which
@@ -36,7 +38,8 @@ impl<A: Replicated> Shards<A> {
     pub(crate) fn new(host: Arc<Host<A>>, follower: Arc<Follower<A>>) -> Self {
         let remote =
             Remote::of_node(host.groups.home_router().forwarder.clone(), host.home.raft().group(), host.timeout());
-        Shards { host, follower, remote, creating: Arc::default() }
+        let findings = troubles::watch(host.clone(), &follower);
+        Shards { host, follower, findings, remote, creating: Arc::default() }
     }
 
     /// The id of this node.
@@ -73,6 +76,12 @@ impl<A: Replicated> Shards<A> {
         Ok(Placement::of(&*self.host.newest_map().await?))
     }
 
+    /// What this node found wrong with shards at its last check, the worst first. It checks once a second, and asks no other
+    /// node. Some troubles concern its own copies, so ask every node.
+    pub fn troubles(&self) -> Vec<(ShardId, Trouble)> {
+        self.findings.lock().troubles.clone()
+    }
+
     /// Stops the node, and waits for its end. It first hands over the shards that it leads.
     ///
     /// # Errors
@@ -105,6 +114,7 @@ impl<A> Clone for Shards<A> {
         Shards {
             host: self.host.clone(),
             follower: self.follower.clone(),
+            findings: self.findings.clone(),
             remote: self.remote.clone(),
             creating: self.creating.clone(),
         }

@@ -1,9 +1,11 @@
 //! What the tasks and the handles of one node share.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
 use raft_core::NodeId;
+use raft_net::Reports;
 use raft_node_api::ShardId;
 use raft_node_replica::groups::{Groups, Opener};
 use raft_node_replica::{Replica, ReplicaError, Replicated};
@@ -69,6 +71,13 @@ impl<A: Replicated> Host<A> {
         self.home.raft().addresses().borrow().get(&node).cloned()
     }
 
+    /// This node, and those that are connected to it.
+    pub(crate) fn connected(&self) -> BTreeSet<NodeId> {
+        let mut nodes = self.home.raft().reports().map(Reports::connected_peers).unwrap_or_default();
+        nodes.insert(self.own.id);
+        nodes
+    }
+
     /// Takes over the map that the home group has applied.
     pub(crate) async fn refresh(&self) -> Result<Arc<Map>, ReplicaError> {
         self.home.read_stale_async(|map| self.publish(map, Phase::Starting)).await
@@ -100,13 +109,19 @@ impl<A: Replicated> Host<A> {
     /// This node's copy of a shard, if it may serve calls. One that has no vote is being filled, or has been removed.
     pub(crate) fn serving(&self, shard: ShardId) -> Option<Replica<A>> {
         let (generation, copy) = self.copies.get(shard)?;
-        let votes = copy.raft().watch().borrow().membership.is_voter(self.own.id);
-        (votes && self.known.borrow().lets_serve(shard, generation)).then_some(copy)
+        let members = copy.raft().watch().borrow().membership.clone();
+        (members.is_voter(self.own.id) && self.known.borrow().lets_serve(shard, generation, members.voters().len()))
+            .then_some(copy)
     }
 }
 
 impl Known {
-    pub(crate) fn lets_serve(&self, shard: ShardId, generation: u32) -> bool {
+    /// Whether a copy may serve calls, whose group has so many `voters`.
+    pub(crate) fn lets_serve(&self, shard: ShardId, generation: u32, voters: usize) -> bool {
+        // It may be left from a restore or a recovery that has not reached the map, or has not filled its other copies.
+        if generation > 1 && voters == 1 && self.map.lacks(shard.group(generation)) {
+            return false;
+        }
         let is_barred = match self.map.shards.get(&shard) {
             Some(entry) => generation < entry.generation || generation == entry.generation && entry.is_filling,
             None => self.map.deleted.contains(&shard),

@@ -48,8 +48,9 @@ impl<A: Replicated> Shards<A> {
     /// Waits until the map lets a copy serve. Returns `false` if the copy stops before.
     async fn may_serve(&self, (shard, generation): (ShardId, u32), copy: &Replica<A>) -> bool {
         let mut news = self.host.known.subscribe();
+        let voters = || copy.raft().watch().borrow().membership.voters().len();
         tokio::select! {
-            outcome = news.wait_for(|known| known.lets_serve(shard, generation)) => outcome.is_ok(),
+            outcome = news.wait_for(|known| known.lets_serve(shard, generation, voters())) => outcome.is_ok(),
             _ = copy.stopped() => false,
         }
     }

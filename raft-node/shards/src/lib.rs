@@ -44,12 +44,16 @@ mod route;
 mod follow;
 mod shard;
 
+mod troubles;
+
 mod handle;
 
 mod builder;
 mod leadership;
 mod placing;
 mod testing;
+
+mod operation;
 
 #[cfg(test)]
 mod tests;
@@ -58,4 +62,5 @@ pub use builder::ShardsBuilder;
 pub use handle::Shards;
 pub use overview::{NodePlacement, Placement, ShardPlacement};
 pub use raft_node_api::ShardId;
+pub use raft_node_cluster::trouble::Trouble;
 pub use shard::Shard;

@@ -6,6 +6,7 @@ use std::time::Duration;
 use raft_core::NodeId;
 use raft_node_api::ShardId;
 use raft_node_replica::{ReplicaError, Replicated};
+use tokio::sync::MutexGuard;
 use tokio::time::{Instant, timeout, timeout_at};
 
 use crate::handle::Shards;
@@ -43,7 +44,8 @@ impl<A: Replicated> Shards<A> {
         .await
     }
 
-    async fn place(&self, shard: ShardId, copies: usize) -> Result<(), ReplicaError> {
+    /// Waits for members that are not in the map yet. No other shard is placed until the result is dropped.
+    pub(crate) async fn wait_for_nodes(&self, copies: usize) -> MutexGuard<'_, Option<Instant>> {
         let end = Instant::now() + self.host.timeout();
         let mut creating = self.creating.lock().await;
         let late = *creating.get_or_insert_with(|| Instant::now() + LATE_MEMBERS_TIMEOUT);
@@ -53,6 +55,11 @@ impl<A: Replicated> Shards<A> {
         let _ = timeout_at(late, news.wait_for(|known| has_all(&known.map))).await;
         let _ =
             timeout_at(end, news.wait_for(|known| has_all(&known.map) || known.map.targets().count() >= copies)).await;
+        creating
+    }
+
+    async fn place(&self, shard: ShardId, copies: usize) -> Result<(), ReplicaError> {
+        let _creating = self.wait_for_nodes(copies).await;
         let mut map = self.host.map();
         loop {
             let nodes = placement::choose(&map, shard, copies, &[])?;

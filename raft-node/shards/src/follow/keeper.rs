@@ -1,16 +1,14 @@
 //! The task that opens, closes and deletes this node's copies of one shard.
 
 use std::collections::BTreeSet;
-use std::io;
-use std::path::PathBuf;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use raft_core::LogIndex;
-use raft_net::durable;
 use raft_node_api::ShardId;
 use raft_node_replica::{Replica, Replicated};
-use raft_node_runtime::{GroupError, GroupOptions, StartError};
+use raft_node_runtime::{GroupError, GroupOptions};
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::{sleep, timeout};
 
@@ -22,8 +20,6 @@ use crate::host::{Host, Phase};
 use crate::map::Map;
 use crate::steps::{CopyStep, Held, copy_step};
 
-/// A file in the folder of a copy that must never be opened again.
-const SET_ASIDE: &str = "set-aside";
 /// A copy that has stopped is opened again only after this time, since the whole node may be stopping.
 const REOPENED_AFTER: Duration = Duration::from_secs(1);
 
@@ -136,7 +132,7 @@ impl<A: Replicated> Keeper<A> {
         self.stored.clear();
         self.set_aside.clear();
         for generation in stored {
-            if self.with_marker(generation, |marker| marker.try_exists()).await? {
+            if self.follower.with_marker(self.shard.group(generation), |marker| marker.try_exists()).await? {
                 self.set_aside.insert(generation);
                 self.host.copies.set(self.shard, generation, CopyState::SetAside);
             } else {
@@ -156,6 +152,12 @@ impl<A: Replicated> Keeper<A> {
             // A copy that is on the disk has its members there.
             let joining = || self.host.groups.options().join(true);
             match (&step, held) {
+                // A recovery has set the copy aside, and has not reached the map.
+                (CopyStep::Found { generation, .. } | CopyStep::Join { generation }, _)
+                    if self.set_aside.contains(generation) =>
+                {
+                    return Ok(step);
+                }
                 (CopyStep::Found { generation, founders }, _) => {
                     self.open(&map, *generation, self.host.groups.options().founders(founders.clone())).await?;
                 }
@@ -190,6 +192,9 @@ impl<A: Replicated> Keeper<A> {
 
     /// A leader hands over to a copy with a higher priority.
     fn priority(&self, map: &Map) -> u8 {
+        if self.follower.is_unfit.load(Ordering::Relaxed) {
+            return 0;
+        }
         let first = map.shards.get(&self.shard).and_then(|entry| entry.wanted.first());
         if first == Some(&self.host.own.id) { 2 } else { 1 }
     }
@@ -254,11 +259,7 @@ impl<A: Replicated> Keeper<A> {
 
     async fn put_aside(&mut self, generation: u32) -> Result<(), GroupError> {
         self.close().await;
-        let mark = |marker: PathBuf| {
-            marker.parent().map_or(Ok(()), |folder| durable::create_dir_all(folder, 0o700))?;
-            durable::write(&marker, "The shard has a newer generation.\n", 0o600)
-        };
-        self.with_marker(generation, mark).await?;
+        self.follower.mark_as_set_aside(self.shard.group(generation)).await?;
         tracing::warn!(
             shard = self.shard.0,
             generation,
@@ -288,17 +289,5 @@ impl<A: Replicated> Keeper<A> {
         self.stored.remove(&generation);
         self.run = Run::Closed;
         self.host.copies.remove(self.shard, generation);
-    }
-
-    async fn with_marker<T: Send + 'static>(
-        &self,
-        generation: u32,
-        work: impl FnOnce(PathBuf) -> io::Result<T> + Send + 'static,
-    ) -> Result<T, GroupError> {
-        let folder = self.host.groups.folder(self.shard.group(generation));
-        let marker = folder.join(SET_ASIDE);
-        let _place = self.follower.reading.acquire().await;
-        let done = tokio::task::spawn_blocking(|| work(marker)).await.map_err(|_| GroupError::ShuttingDown)?;
-        Ok(done.map_err(|source| StartError::data_dir(&folder, source))?)
     }
 }

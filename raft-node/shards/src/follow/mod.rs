@@ -8,13 +8,18 @@ mod nodes;
 mod retry;
 
 use std::collections::BTreeMap;
+use std::io;
+use std::path::PathBuf;
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use raft_core::GroupId;
+use raft_net::durable;
 use raft_node_api::ShardId;
 use raft_node_replica::Replicated;
-use raft_node_runtime::GroupError;
+use raft_node_runtime::{GroupError, StartError};
 use tokio::sync::{Semaphore, mpsc, oneshot, watch};
 use tokio::time::sleep;
 
@@ -24,6 +29,8 @@ use crate::copies::CopyState;
 use crate::host::{Host, Known, Phase};
 use crate::steps::{CopyStep, copy_step};
 
+/// A file in the folder of a copy that must never be opened again.
+const SET_ASIDE: &str = "set-aside";
 /// How long after its start a node serves no shard, unless the home group confirms its map.
 const CONFIRMATION_TIMEOUT: Duration = Duration::from_secs(3);
 /// Most new copies that the shards which this node leads fill at a time. After a repair, all of them want to.
@@ -36,6 +43,8 @@ pub(crate) struct Follower<A> {
     keepers: Mutex<BTreeMap<ShardId, KeeperHandle>>,
     filling: Semaphore,
     reading: Semaphore,
+    /// While the monitor says so, the copies leave the leadership to other nodes.
+    is_unfit: AtomicBool,
 }
 
 #[derive(Clone)]
@@ -56,7 +65,13 @@ impl<A: Replicated> Follower<A> {
         }
         let filling = Semaphore::new(FILLED_AT_A_TIME);
         let reading = Semaphore::new(READ_AT_A_TIME);
-        let follower = Arc::new(Follower { host: host.clone(), keepers: Mutex::default(), filling, reading });
+        let follower = Arc::new(Follower {
+            host: host.clone(),
+            keepers: Mutex::default(),
+            filling,
+            reading,
+            is_unfit: false.into(),
+        });
         for (shard, generations) in stored {
             follower.keeper(shard, generations);
         }
@@ -71,11 +86,38 @@ impl<A: Replicated> Follower<A> {
 
     /// Closes this node's copy of a shard, and leaves the shard alone until the result is dropped. Then its keeper looks
     /// at the disk again, and opens a copy that had failed, too.
-    #[allow(dead_code)]
     pub(crate) async fn hold(self: &Arc<Self>, shard: ShardId) -> Result<oneshot::Sender<()>, GroupError> {
         let (hold, held) = oneshot::channel();
         let _ = self.keeper(shard, Vec::new()).holds.send(hold);
         held.await.map_err(|_| GroupError::ShuttingDown)
+    }
+
+    #[cfg(feature = "monitoring")]
+    pub(crate) fn set_fit_to_lead(&self, is_fit: bool) {
+        if self.is_unfit.swap(!is_fit, std::sync::atomic::Ordering::Relaxed) == is_fit {
+            self.keepers.lock().values().for_each(|keeper| keeper.wake.send_replace(()));
+        }
+    }
+
+    /// Notes durably that a copy is never to be opened again. The caller is its keeper, or [holds](Self::hold) its shard.
+    pub(crate) async fn mark_as_set_aside(&self, group: GroupId) -> Result<(), GroupError> {
+        let mark = |marker: PathBuf| {
+            marker.parent().map_or(Ok(()), |folder| durable::create_dir_all(folder, 0o700))?;
+            durable::write(&marker, "The shard has a newer generation.\n", 0o600)
+        };
+        self.with_marker(group, mark).await
+    }
+
+    async fn with_marker<T: Send + 'static>(
+        &self,
+        group: GroupId,
+        work: impl FnOnce(PathBuf) -> io::Result<T> + Send + 'static,
+    ) -> Result<T, GroupError> {
+        let folder = self.host.groups.folder(group);
+        let marker = folder.join(SET_ASIDE);
+        let _place = self.reading.acquire().await;
+        let done = tokio::task::spawn_blocking(|| work(marker)).await.map_err(|_| GroupError::ShuttingDown)?;
+        Ok(done.map_err(|source| StartError::data_dir(&folder, source))?)
     }
 
     /// The keeper of a shard. If there is none, one is started with the `stored` generations.

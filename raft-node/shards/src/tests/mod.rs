@@ -1,9 +1,13 @@
 //! Tests on real nodes, and what they share.
 
+mod backups;
 mod calls;
 mod faults;
+#[cfg(feature = "monitoring")]
+mod monitoring;
 mod moves;
 mod on_disk;
+mod repairs;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

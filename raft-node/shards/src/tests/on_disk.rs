@@ -10,14 +10,14 @@ use raft_node_replica::{AppError, DiskApp, Record, SnapshotWriter};
 use super::*;
 
 /// A sum in one file, beside the library's records.
-struct Tally {
+pub(super) struct Tally {
     file: PathBuf,
-    sum: u64,
+    pub(super) sum: u64,
     records: BTreeMap<u32, Vec<u8>>,
 }
 
 impl Tally {
-    fn open(dir: &Path) -> Result<Self, AppError> {
+    pub(super) fn open(dir: &Path) -> Result<Self, AppError> {
         let file = dir.join("sum");
         let (sum, records) =
             if file.exists() { rmp_serde::from_slice(&std::fs::read(&file)?)? } else { <_>::default() };

@@ -1,0 +1,12 @@
+//! What an operator does with a cluster of shards: repair, replace, back up, restore and recover.
+
+// Each module imports only those above it.
+mod folder;
+mod waiting;
+
+mod renewal;
+
+mod backup;
+mod recover;
+mod repair;
+mod restore;

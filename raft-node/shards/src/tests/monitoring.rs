@@ -1,0 +1,68 @@
+//! What the port for metrics says of shards.
+
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::net::TcpStream;
+
+use super::*;
+
+async fn get(node: &Shards<Counter>, path: &str) -> String {
+    let mut stream = TcpStream::connect(node.metrics_address().unwrap()).await.unwrap();
+    stream.write_all(format!("GET {path} HTTP/1.0\r\n\r\n").as_bytes()).await.unwrap();
+    let mut response = String::new();
+    stream.read_to_string(&mut response).await.unwrap();
+    response
+}
+
+async fn until_it_says(node: &Shards<Counter>, path: &str, words: &[&str]) {
+    until(async || {
+        let response = get(node, path).await;
+        words.iter().all(|word| response.contains(word))
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn only_shards_in_trouble_are_named_and_none_is_woken() {
+    let cluster = start_with(2, |_| builder().metrics("127.0.0.1:0".parse().unwrap())).await;
+    let first = node(&cluster, NodeId(1));
+    first.create(ShardId(1), 2).await.unwrap();
+    let (holders, others) = create(&first, SHARD, 1).await;
+    let (holder, other) = (node(&cluster, holders[0]), node(&cluster, others[0]));
+    until_it_says(&holder, "/health/shards", &[" 200 ", "sound"]).await;
+    until_it_says(&holder, "/metrics", &["\nraft_shards 2\n", "\nraft_shard_copies 2\n", "{kind=\"failed\"} 0\n"])
+        .await;
+
+    let (_, sound) = holder.host.copies.get(ShardId(1)).unwrap();
+    let sleeps = async || sound.raft().status().await.unwrap().quiesced;
+    until(async || {
+        let has_slept = sleeps().await;
+        for path in ["/", "/health", "/health/shards", "/metrics"] {
+            get(&holder, path).await;
+        }
+        has_slept && sleeps().await
+    })
+    .await;
+
+    let poisoned = holder.shard(SHARD);
+    tokio::spawn(async move { poisoned.submit(POISON).await });
+    let named = "Shard 7 has stopped at this node";
+    until_it_says(&holder, "/health/shards", &[" 503 ", named]).await;
+    until_it_says(&holder, "/health", &[" 200 ", named]).await;
+    until_it_says(&holder, "/", &[named, "repair_copy"]).await;
+    until_it_says(&other, "/", &[&format!("Node {} has trouble with 1 of its copies", holder.id())]).await;
+    let metrics = get(&holder, "/metrics").await;
+    assert!(metrics.contains("\nraft_shard_trouble{shard=\"7\",kind=\"failed\"} 1\n"), "{metrics}");
+    assert!(!metrics.contains("shard=\"1\""), "{metrics}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_node_that_is_not_fit_leaves_its_shards_to_other_leaders() {
+    let cluster = start(2).await;
+    let (holders, _) = create(&node(&cluster, NodeId(1)), SHARD, 2).await;
+    let preferred = node(&cluster, holders[0]);
+    let leader = || preferred.local(SHARD).and_then(|copy| *copy.raft().leader().borrow());
+    for (is_fit, expected) in [(true, holders[0]), (false, holders[1]), (true, holders[0])] {
+        preferred.follower.set_fit_to_lead(is_fit);
+        until(async || leader() == Some(expected)).await;
+    }
+}

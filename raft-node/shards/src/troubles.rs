@@ -1,0 +1,181 @@
+//! Finds the shards that are in trouble. It reads the map, the connections and the channels of the copies, and so wakes
+//! no shard that sleeps.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
+use raft_core::{NodeId, Role};
+use raft_node_api::ShardId;
+use raft_node_cluster::trouble::Trouble;
+use raft_node_replica::Replicated;
+
+use crate::copies::CopyState;
+use crate::follow::Follower;
+use crate::host::{Host, Known, Phase};
+use crate::map::{Map, ShardEntry};
+use crate::placement::is_moving;
+
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// An election takes less.
+const NO_LEADER_AFTER: Duration = Duration::from_secs(5);
+const STUCK_AFTER: Duration = Duration::from_mins(10);
+
+/// The result of one check.
+#[derive(Default)]
+pub(crate) struct Findings {
+    pub(crate) troubles: Vec<(ShardId, Trouble)>,
+    copies: usize,
+    leaders: usize,
+}
+
+/// Since when each shard has been in some state, without a break.
+#[derive(Default)]
+struct Lasting {
+    before: BTreeMap<ShardId, Instant>,
+    now: BTreeMap<ShardId, Instant>,
+}
+
+impl Lasting {
+    /// Notes that the shard is in the state, and returns for how long.
+    fn note(&mut self, shard: ShardId) -> Duration {
+        let since = self.before.get(&shard).copied().unwrap_or_else(Instant::now);
+        self.now.insert(shard, since);
+        since.elapsed()
+    }
+
+    fn end_check(&mut self) {
+        self.before = std::mem::take(&mut self.now);
+    }
+}
+
+/// Checks the shards until the node stops, and shows the monitor what it finds.
+#[cfg_attr(not(feature = "monitoring"), allow(unused_variables))]
+pub(crate) fn watch<A: Replicated>(host: Arc<Host<A>>, follower: &Arc<Follower<A>>) -> Arc<Mutex<Findings>> {
+    let findings = Arc::new(Mutex::new(Findings::default()));
+    #[cfg(feature = "monitoring")]
+    host.groups.host().monitor_shards(Arc::new(monitored::Monitored {
+        host: Arc::downgrade(&host),
+        follower: Arc::downgrade(follower),
+        findings: findings.clone(),
+    }));
+    let published = findings.clone();
+    host.clone().spawn(async move {
+        let (mut leaderless, mut moving) = (Lasting::default(), Lasting::default());
+        loop {
+            let found = check(&host, &mut leaderless, &mut moving);
+            *published.lock() = found;
+            leaderless.end_check();
+            moving.end_check();
+            tokio::time::sleep(CHECK_INTERVAL).await;
+        }
+    });
+    findings
+}
+
+fn check<A: Replicated>(host: &Host<A>, leaderless: &mut Lasting, moving: &mut Lasting) -> Findings {
+    let Known { map, phase } = host.known.borrow().clone();
+    let mut found = Findings::default();
+    if phase == Phase::Starting {
+        return found;
+    }
+    let connected = host.connected();
+    for (shard, entry) in &map.shards {
+        let moving_for = if is_moving(&map, entry) { Some(moving.note(*shard)) } else { None };
+        found.troubles.extend(of_voters(&map, entry, &connected, moving_for).map(|trouble| (*shard, trouble)));
+    }
+    for (group, state) in host.copies.all() {
+        let Some((shard, _)) = ShardId::of(group) else { continue };
+        let mut add = |trouble| found.troubles.push((shard, trouble));
+        if phase == Phase::Confirmed && map.lacks(group) && !matches!(state, CopyState::SetAside) {
+            add(Trouble::Unlisted);
+        }
+        match state {
+            CopyState::Opening => {}
+            CopyState::Failed(why) => add(Trouble::Failed(why)),
+            CopyState::SetAside => add(Trouble::SetAside),
+            CopyState::Open(copy) => {
+                let state = copy.raft().watch().borrow().clone();
+                // A new copy hears of no leader until it is added.
+                let is_voter = || match map.shards.get(&shard) {
+                    Some(entry) => entry.voters().contains(&host.own.id),
+                    None => state.membership.is_voter(host.own.id),
+                };
+                if state.leader.is_none() && is_voter() && leaderless.note(shard) >= NO_LEADER_AFTER {
+                    add(Trouble::NoLeader);
+                }
+                if let Some(why) = copy.raft().metrics().snapshots.damage() {
+                    add(Trouble::DamagedSnapshot(why.to_owned()));
+                }
+                found.copies += 1;
+                found.leaders += usize::from(state.role == Role::Leader);
+            }
+        }
+    }
+    found.troubles.sort_by_key(|(shard, trouble)| (trouble.rank(), *shard));
+    found
+}
+
+/// The worst that the map and the `connected` nodes say of a shard.
+fn of_voters(
+    map: &Map,
+    entry: &ShardEntry,
+    connected: &BTreeSet<NodeId>,
+    moving_for: Option<Duration>,
+) -> Option<Trouble> {
+    let runs = |node: &NodeId| connected.contains(node) && map.disk(*node).is_some();
+    let voters = entry.voters();
+    let missing: Vec<_> = voters.iter().copied().filter(|node| !runs(node)).collect();
+    let running = voters.len() - missing.len();
+    if running <= voters.len() / 2 {
+        return Some(Trouble::NoMajority { missing });
+    }
+    if running < entry.wanted.len() && !entry.is_filling {
+        return Some(Trouble::TooFewCopies { running, wanted: entry.wanted.len() });
+    }
+    let is_stuck = !entry.wanted.iter().all(runs) || moving_for.is_some_and(|time| time >= STUCK_AFTER);
+    is_stuck.then(|| Trouble::StuckMove { wanted: entry.wanted.clone() })
+}
+
+#[cfg(feature = "monitoring")]
+mod monitored {
+    use std::sync::Weak;
+
+    use raft_node_cluster::monitoring::{Overview, Shards};
+    use raft_node_runtime::Raft;
+
+    use super::{Arc, CopyState, Findings, Follower, Host, Mutex, Replicated};
+
+    /// The node owns its monitor, so this must not own the node.
+    pub(super) struct Monitored<A> {
+        pub(super) host: Weak<Host<A>>,
+        pub(super) follower: Weak<Follower<A>>,
+        pub(super) findings: Arc<Mutex<Findings>>,
+    }
+
+    impl<A: Replicated> Shards for Monitored<A> {
+        fn overview(&self) -> Overview {
+            let shards = self.host.upgrade().map_or(0, |host| host.map().shards.len());
+            let findings = self.findings.lock();
+            let mut overview = Overview::of(&findings.troubles);
+            overview.shards = shards;
+            overview.copies = findings.copies;
+            overview.leaders = findings.leaders;
+            overview
+        }
+
+        fn copies(&self) -> Vec<Raft> {
+            let all = self.host.upgrade().map(|host| host.copies.all()).unwrap_or_default();
+            let running =
+                |(_, state)| if let CopyState::<A>::Open(copy) = state { Some(copy.raft().clone()) } else { None };
+            all.into_iter().filter_map(running).collect()
+        }
+
+        fn set_fit_to_lead(&self, is_fit: bool) {
+            if let Some(follower) = self.follower.upgrade() {
+                follower.set_fit_to_lead(is_fit);
+            }
+        }
+    }
+}
