@@ -101,6 +101,11 @@ pub use runtime::{
     TransferFailure, Work, back_up, conformance, prepare_data_dir,
 };
 
+/// Compiles the examples of `docs/changes.md`.
+#[cfg(doctest)]
+#[doc = include_str!("../../docs/changes.md")]
+struct ChangesPage;
+
 /// Compiles and runs the example of `docs/replica.md`.
 #[cfg(doctest)]
 #[doc = include_str!("../../docs/replica.md")]
