@@ -252,15 +252,16 @@ impl<A: Replicated> Replica<A> {
     /// [`ReplicaError::Refused`] if the snapshot or its copy cannot be written; otherwise as for [`ready`](Self::ready).
     pub async fn back_up(&self, to: impl AsRef<Path>) -> Result<Backup, ReplicaError> {
         let (dir, to) = (self.node.dir.clone(), to.as_ref().to_owned());
-        if !self.node.is_home() {
-            return Err(ReplicaError::Refused("a shard is backed up together with its map".to_owned()));
-        }
+        let group = self.raft().group();
         self.ready().await?;
         self.raft().snapshot().await.map_err(|error| match error {
             SnapshotError::ShuttingDown => ReplicaError::Stopped,
             error => ReplicaError::Refused(error.to_string()),
         })?;
-        let copy = tokio::task::spawn_blocking(move || raft_node_runtime::back_up(&dir, &to));
+        let copy = tokio::task::spawn_blocking(move || match group {
+            GroupId::FIRST => raft_node_runtime::back_up(&dir, &to),
+            _ => raft_node_runtime::back_up_group(&dir, group, &to),
+        });
         match copy.await.map_err(|_| ReplicaError::Stopped)? {
             Ok(backup) => backup.ok_or_else(|| ReplicaError::Refused("the snapshot is gone".to_owned())),
             Err(error) => Err(ReplicaError::Refused(error.to_string())),

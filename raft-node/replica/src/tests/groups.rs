@@ -5,8 +5,7 @@ use std::time::{Duration, SystemTime};
 
 use futures_util::future::join_all;
 use raft_core::{GroupId, NodeId};
-use raft_node_api::protocol::{Request, Response};
-use raft_node_cluster::status::fetch_group;
+use raft_node_api::protocol::{NodeStatus, Request, Response};
 use raft_node_runtime::GroupError;
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep};
@@ -111,6 +110,20 @@ async fn a_group_that_is_closed_or_has_panicked_stops_no_other() {
 }
 
 #[tokio::test]
+async fn a_backup_has_the_state_of_its_own_group() {
+    let cluster = cluster(1).await;
+    let nodes = [groups_of::<Sum>(&cluster, 1)];
+    let copy = found(&nodes, ONE).await.remove(0);
+    copy.submit(5).await.unwrap();
+    let dir = tempfile::tempdir().unwrap();
+    let file = dir.path().join("backup");
+    copy.back_up(&file).await.unwrap();
+    nodes[0].node().restore_group(TWO, &file).await.unwrap();
+    let restored = nodes[0].open(TWO, nodes[0].options().join(true), Opener::in_memory(Sum::default)).await;
+    assert_eq!(restored.unwrap().submit(1).await, Ok(6));
+}
+
+#[tokio::test]
 async fn the_files_of_a_group_go_with_its_log_and_only_with_that() {
     let cluster = cluster(1).await;
     let nodes = [groups_of::<Sum>(&cluster, 1)];
@@ -166,9 +179,10 @@ async fn a_member_without_a_copy_is_served_and_a_stranger_is_not() {
         assert!(matches!(soon(ask(1, write(group))).await, Response::Done(_)));
         assert!(!matches!(soon(ask(2, write(group))).await, Response::Done(_)));
     }
-    assert_eq!(copy.read(|sum| sum.0).await, Ok(102));
-    let status = fetch_group(&nodes[1].home_router().forwarder, NodeId(1), ALIAS, Instant::now() + HOUR).await;
-    assert_eq!(status.unwrap().members.len(), 1);
+    // A command whose response was lost has been sent again.
+    assert!(copy.read(|sum| sum.0).await.unwrap() >= 102);
+    let Response::Done(status) = soon(ask(1, Request::Status { group: ALIAS })).await else { panic!("no status") };
+    assert_eq!(postcard::from_bytes::<NodeStatus>(&status).unwrap().members.len(), 1);
 }
 
 #[tokio::test(flavor = "multi_thread")]
