@@ -23,8 +23,8 @@ fn replicas_take_commands_at_a_follower() {
 }
 
 #[test]
-fn groups_are_founded_and_take_commands() {
+fn groups_and_shards_are_founded_and_take_commands() {
     let program = ["--example", env!("CARGO_BIN_EXE_raft-groups"), "--repetitions", "1", "--"];
-    let load = ["--idle=0", "--groups=3", "--clients=3", "--seconds=1"];
-    assert!(figure("groups", &[&program[..], &load].concat(), "3", 3) > 0.0);
+    let load = ["--idle=0", "--groups=3", "--shards=3", "--clients=3", "--seconds=1"];
+    assert!(figure("groups", &[&program[..], &load].concat(), "3 shards", 3) > 0.0);
 }

@@ -8,10 +8,12 @@ use std::path::Path;
 use std::process::{Child, ChildStdin, ChildStdout, Command, Stdio};
 use std::time::{Duration, Instant};
 
-use anyhow::{Context as _, Result, bail, ensure};
+use anyhow::{Context as _, Result, anyhow, bail, ensure};
 use raft_core::NodeId;
 use raft_net::pki::CertificateAuthority;
 use raft_node::config::EngineName;
+
+use crate::threads::KINDS;
 
 /// Number of nodes.
 pub(crate) const NODES: u64 = 3;
@@ -62,12 +64,21 @@ impl Loaded {
     }
 }
 
+/// What the processes run.
+#[derive(Clone, Copy)]
+pub(crate) enum Layer {
+    /// A `Node` with state machines, which may say that their work is prompt.
+    Bytes { prompt: bool },
+    /// `Shards` with so many shards, or with 0 one `Replica`.
+    Typed { shards: u32 },
+}
+
 /// The processes, and a folder for everything. Both are gone when it is dropped.
 pub(crate) struct Cluster {
     members: Vec<Member>,
-    /// Whether the state machines say that their work is prompt.
-    prompt: bool,
-    _dir: tempfile::TempDir,
+    engine: EngineName,
+    layer: Layer,
+    dir: tempfile::TempDir,
 }
 
 struct Member {
@@ -77,8 +88,12 @@ struct Member {
 }
 
 impl Member {
-    fn start(id: u64, dir: &Path, engine: EngineName) -> Result<Member> {
-        let mut process = Command::new(std::env::current_exe()?)
+    fn start(id: u64, dir: &Path, engine: EngineName, layer: Layer) -> Result<Member> {
+        let mut command = Command::new(std::env::current_exe()?);
+        if let Layer::Typed { shards } = layer {
+            command.arg(format!("--typed-node={shards}"));
+        }
+        let mut process = command
             .args(["--engine", crate::name(engine), "--node", &id.to_string(), "--dir"])
             .arg(dir)
             .stdin(Stdio::piped())
@@ -108,7 +123,7 @@ impl Drop for Member {
 
 impl Cluster {
     /// Starts the processes, with their logs in this engine.
-    pub(crate) fn start(engine: EngineName, prompt: bool) -> Result<Cluster> {
+    pub(crate) fn start(engine: EngineName, layer: Layer) -> Result<Cluster> {
         let dir = tempfile::tempdir()?;
         let day = Duration::from_hours(24);
         let ca = CertificateAuthority::generate(day)?;
@@ -123,8 +138,36 @@ impl Cluster {
         }
         fs::write(dir.path().join("peers"), peers)?;
         drop(sockets);
-        let members = (1..=NODES).map(|id| Member::start(id, dir.path(), engine)).collect::<Result<Vec<_>>>()?;
-        Ok(Cluster { members, prompt, _dir: dir })
+        let mut cluster = Cluster { members: Vec::new(), engine, layer, dir };
+        cluster.start_members()?;
+        Ok(cluster)
+    }
+
+    fn start_members(&mut self) -> Result<()> {
+        let start = |id| Member::start(id, self.dir.path(), self.engine, self.layer);
+        self.members = (1..=NODES).map(start).collect::<Result<_>>()?;
+        Ok(())
+    }
+
+    /// Creates the shards of a typed cluster, and waits until each has taken a command.
+    pub(crate) fn create(&mut self) -> Result<()> {
+        self.ask("create")?;
+        self.ask("serve").map(drop)
+    }
+
+    /// Kills all processes of a typed cluster. Returns how long it takes from their start until each shard has taken a command.
+    pub(crate) fn restart(&mut self) -> Result<Duration> {
+        self.members.clear();
+        let start = Instant::now();
+        self.start_members()?;
+        self.ask("serve")?;
+        Ok(start.elapsed())
+    }
+
+    /// For each process of a typed cluster, the processor time of each of the [`KINDS`] of threads, in milliseconds.
+    pub(crate) fn thread_times(&mut self) -> Result<Vec<[u64; KINDS.len()]>> {
+        let read = |times: Vec<u64>| times.try_into().map_err(|times| anyhow!("threads: {times:?}"));
+        self.ask("threads")?.into_iter().map(read).collect()
     }
 
     /// Asks all members the same question at the same time. Returns the numbers in their answers.
@@ -146,7 +189,8 @@ impl Cluster {
     /// Opens these groups everywhere, and waits until each has a leader that all know. Returns how long that took.
     pub(crate) fn open(&mut self, groups: RangeInclusive<u64>, awake: bool) -> Result<Duration> {
         let start = Instant::now();
-        self.ask(&format!("open {} {} {awake} {}", groups.start(), groups.end(), self.prompt))?;
+        let prompt = matches!(self.layer, Layer::Bytes { prompt: true });
+        self.ask(&format!("open {} {} {awake} {prompt}", groups.start(), groups.end()))?;
         let count = groups.count() as u64;
         loop {
             let figures = self.figures()?;
@@ -174,7 +218,7 @@ impl Cluster {
         }
     }
 
-    /// Has `clients` clients for each group write for `seconds`.
+    /// Has clients write for `seconds`: so many for each group, or in a typed cluster so many in all.
     pub(crate) fn load(&mut self, clients: u64, size: usize, seconds: u64) -> Result<Loaded> {
         let loaded = Loaded::of(self.ask(&format!("load {clients} {size} {seconds}"))?)?;
         let failures = loaded.failures;

@@ -1,10 +1,8 @@
-//! The clients in a node's process. They write to the groups that it leads.
+//! The clients in a node's process.
 
 use std::time::{Duration, Instant};
 
 use anyhow::Result;
-use bytes::Bytes;
-use raft_node::Raft;
 use tokio::task::JoinSet;
 
 /// What clients have seen.
@@ -17,9 +15,9 @@ struct Seen {
 
 impl Seen {
     /// Writes once. Returns whether that has succeeded.
-    async fn write(&mut self, raft: &Raft, command: Bytes) -> bool {
+    async fn write(&mut self, write: impl Future<Output = Result<()>>) -> bool {
         let begin = Instant::now();
-        let is_done = raft.propose(command).await.is_ok();
+        let is_done = write.await.is_ok();
         if is_done {
             self.latencies.push(begin.elapsed().as_micros() as u32);
         } else {
@@ -45,24 +43,24 @@ impl Seen {
     }
 }
 
-/// Each group has `clients`, each of which writes again when its last write is done.
-pub(crate) async fn closed(led: Vec<Raft>, clients: u64, size: usize, seconds: u64) -> Result<Vec<u64>> {
-    let command = Bytes::from(vec![7; size]);
+/// Runs a client for each of the `writers`, which writes again when its last write is done.
+pub(crate) async fn closed<W, F>(writers: impl Iterator<Item = W>, seconds: u64) -> Result<Vec<u64>>
+where
+    W: Fn() -> F + Send + 'static,
+    F: Future<Output = Result<()>> + Send,
+{
     let end = Instant::now() + Duration::from_secs(seconds);
-    let mut writers = JoinSet::new();
-    for raft in led {
-        for _ in 0..clients {
-            let (raft, command) = (raft.clone(), command.clone());
-            writers.spawn(async move {
-                let mut seen = Seen::default();
-                while Instant::now() < end {
-                    if !seen.write(&raft, command.clone()).await {
-                        tokio::time::sleep(Duration::from_millis(10)).await;
-                    }
+    let mut clients = JoinSet::new();
+    for write in writers {
+        clients.spawn(async move {
+            let mut seen = Seen::default();
+            while Instant::now() < end {
+                if !seen.write(write()).await {
+                    tokio::time::sleep(Duration::from_millis(10)).await;
                 }
-                seen
-            });
-        }
+            }
+            seen
+        });
     }
-    Seen::default().sum_up(writers).await
+    Seen::default().sum_up(clients).await
 }

@@ -6,10 +6,14 @@
 //! cargo xtask bench groups --repetitions 1 -- --idle 200   # a short one
 //! cargo xtask bench groups -- --awake --groups 1           # what idle groups would cost if they did not sleep
 //! cargo xtask bench groups -- --not-prompt                 # state machines that may not work on the loop's thread
+//! cargo xtask bench groups -- --idle 0 --groups 1 --shards 0,10,100   # typed shards beside one `Replica`
 //! ```
 //!
 //! First all groups are idle: memory, CPU time and messages of a process, for each group. Then the same number of clients writes to 1, 10, 100 or more groups, whose leaders
 //! are spread over the processes; each client runs in the process that leads its group.
+//!
+//! The same follows for a typed application: idle shards and their restart, and then one `Replica` and `Shards` under load. Those clients are spread evenly over the
+//! processes, so two thirds of the commands are forwarded.
 //!
 //! This process starts the others (the same program with `--node`) and talks to them over their standard input and output, a line each way.
 #![forbid(unsafe_code)]
@@ -18,15 +22,17 @@ mod cluster;
 mod counter;
 mod load;
 mod member;
+mod threads;
+mod typed;
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result};
 use clap::Parser;
 use raft_node::config::EngineName;
 use serde::Serialize;
 
-use cluster::{Cluster, Figures, NODES};
+use cluster::{Cluster, Figures, Layer, Loaded, NODES};
 
 /// Measures many groups in three processes.
 #[derive(Parser)]
@@ -43,6 +49,12 @@ struct Args {
     /// Groups over which the load is spread, one measurement each
     #[arg(long, value_delimiter = ',', default_value = "1,10,100")]
     groups: Vec<u64>,
+    /// Idle typed shards. By default as many as idle groups
+    #[arg(long)]
+    idle_shards: Option<u32>,
+    /// Typed shards over which the load is spread, one measurement each. 0 stands for one `Replica`
+    #[arg(long, value_delimiter = ',', default_value = "0,100")]
+    shards: Vec<u32>,
     /// Clients, one measurement each: rounded to a multiple of the groups
     #[arg(long, value_delimiter = ',', default_value = "300")]
     clients: Vec<u64>,
@@ -59,6 +71,9 @@ struct Args {
     /// Run as this node, for the process that started it
     #[arg(long, hide = true)]
     node: Option<u64>,
+    /// The node runs so many typed shards
+    #[arg(long, hide = true)]
+    typed_node: Option<u32>,
     /// Where everything is, for a node
     #[arg(long, hide = true)]
     dir: Option<std::path::PathBuf>,
@@ -76,7 +91,10 @@ fn main() -> Result<()> {
     let args = Args::parse();
     let engine = *args.engine.first().context("no engine is named")?;
     if let (Some(node), Some(dir)) = (args.node, &args.dir) {
-        return member::run(node, dir, engine);
+        return match args.typed_node {
+            Some(shards) => typed::run(node, dir, engine, shards),
+            None => member::run(node, dir, engine),
+        };
     }
     let mut rows = Vec::new();
     if args.idle > 0 {
@@ -87,6 +105,15 @@ fn main() -> Result<()> {
             for engine in args.engines(groups) {
                 rows.push(spread(&args, engine, groups, clients)?);
             }
+        }
+    }
+    let idle = args.idle_shards.unwrap_or(args.idle.try_into()?);
+    if idle > 0 {
+        rows.push(idle_shards(&args, engine, idle)?);
+    }
+    for &shards in &args.shards {
+        for &clients in &args.clients {
+            rows.extend(typed_load(&args, engine, shards, clients)?);
         }
     }
     println!("{}", serde_json::to_string(&rows)?);
@@ -108,7 +135,7 @@ fn growth(before: &[Figures], after: &[Figures], figure: fn(&Figures) -> f64) ->
 /// Measures a cluster whose groups are idle.
 fn idle(args: &Args, engine: EngineName) -> Result<Row> {
     let seconds = Duration::from_secs(args.seconds);
-    let mut cluster = Cluster::start(engine, !args.not_prompt)?;
+    let mut cluster = Cluster::start(engine, Layer::Bytes { prompt: !args.not_prompt })?;
     let none = cluster.figures()?;
     let took = cluster.open(1..=args.idle, args.awake)?;
     // The work that follows the elections is not measured.
@@ -129,7 +156,7 @@ fn idle(args: &Args, engine: EngineName) -> Result<Row> {
 
 /// Measures the clients' load, spread over this many groups.
 fn spread(args: &Args, engine: EngineName, groups: u64, clients: u64) -> Result<Row> {
-    let mut cluster = Cluster::start(engine, !args.not_prompt)?;
+    let mut cluster = Cluster::start(engine, Layer::Bytes { prompt: !args.not_prompt })?;
     cluster.open(1..=groups, false)?;
     cluster.spread_leaders(1..=groups)?;
     let each = (clients / groups).max(1);
@@ -138,21 +165,77 @@ fn spread(args: &Args, engine: EngineName, groups: u64, clients: u64) -> Result<
     let loaded = cluster.load(each, args.size, args.seconds)?;
     let after = cluster.figures()?;
     cluster.stop()?;
-    let writes = loaded.writes.max(1) as f64;
-    let labels = vec![
-        ("groups", groups.to_string()),
-        ("engine", name(engine).to_owned()),
-        ("clients", (each * groups).to_string()),
-    ];
+    let labels = load_labels(groups.to_string(), engine, each * groups);
+    Ok(Row { labels, figures: load_figures(args, &loaded, &before, &after) })
+}
+
+/// Measures typed shards while they are idle, and then their restart.
+fn idle_shards(args: &Args, engine: EngineName, shards: u32) -> Result<Row> {
+    /// Shorter times are too coarse for a process that hardly runs.
+    const LEAST_TIME: Duration = Duration::from_secs(5);
+    let time = Duration::from_secs(args.seconds).max(LEAST_TIME);
+    let mut cluster = Cluster::start(engine, Layer::Typed { shards })?;
+    let start = Instant::now();
+    cluster.create()?;
+    let created = start.elapsed();
+    // The work that follows the elections is not measured.
+    std::thread::sleep(LEAST_TIME);
+    let before = cluster.figures()?;
+    std::thread::sleep(time);
+    let after = cluster.figures()?;
+    let restarted = cluster.restart()?;
+    cluster.stop()?;
+    let cpu = before.iter().zip(&after).map(|(before, after)| after.cpu.saturating_sub(before.cpu)).max();
     let figures = vec![
+        ("s to create", created.as_secs_f64()),
+        ("RSS MiB of the largest node", mib(after.iter().map(|one| one.resident).max().unwrap_or(0))),
+        ("% of a core at the busiest node", 100.0 * cpu.unwrap_or_default().div_duration_f64(time)),
+        ("messages a second in all", growth(&before, &after, |one| one.frames as f64) / time.as_secs_f64()),
+        ("s to serve after a kill of all nodes", restarted.as_secs_f64()),
+    ];
+    Ok(Row { labels: vec![("idle shards", shards.to_string())], figures })
+}
+
+/// Measures the clients' load on typed shards, or on one `Replica`. The first row has the processor time of each kind of
+/// thread, at the node where that is highest.
+fn typed_load(args: &Args, engine: EngineName, shards: u32, clients: u64) -> Result<[Row; 2]> {
+    let mut cluster = Cluster::start(engine, Layer::Typed { shards })?;
+    cluster.create()?;
+    cluster.load(clients, args.size, 1).context("warm-up")?;
+    let (before, threads_before) = (cluster.figures()?, cluster.thread_times()?);
+    let loaded = cluster.load(clients, args.size, args.seconds)?;
+    let (after, threads_after) = (cluster.figures()?, cluster.thread_times()?);
+    cluster.stop()?;
+    let what = if shards == 0 { "one Replica".to_owned() } else { format!("{shards} shards") };
+    let of_kind = |(kind, (title, _)): (usize, (&'static str, &str))| {
+        let nodes = threads_before.iter().zip(&threads_after);
+        let millis = nodes.map(|(before, after)| after[kind].saturating_sub(before[kind])).max().unwrap_or(0);
+        (title, millis as f64 / 10.0 / args.seconds as f64)
+    };
+    let threads = Row {
+        labels: vec![("% of a core at the busiest node, with", what.clone()), ("clients", clients.to_string())],
+        figures: threads::KINDS.into_iter().enumerate().map(of_kind).collect(),
+    };
+    Ok([
+        threads,
+        Row { labels: load_labels(what, engine, clients), figures: load_figures(args, &loaded, &before, &after) },
+    ])
+}
+
+fn load_labels(groups: String, engine: EngineName, clients: u64) -> Vec<(&'static str, String)> {
+    vec![("groups", groups), ("engine", name(engine).to_owned()), ("clients", clients.to_string())]
+}
+
+fn load_figures(args: &Args, loaded: &Loaded, before: &[Figures], after: &[Figures]) -> Vec<(&'static str, f64)> {
+    let writes = loaded.writes.max(1) as f64;
+    vec![
         ("writes/s", loaded.writes as f64 / args.seconds as f64),
         ("p50 us", loaded.median as f64),
         ("p99 us", loaded.slowest as f64),
-        ("fsyncs/op", growth(&before, &after, |one| one.syncs as f64) / writes),
-        ("CPU us/op", growth(&before, &after, |one| one.cpu.as_secs_f64()) * 1e6 / writes),
+        ("fsyncs/op", growth(before, after, |one| one.syncs as f64) / writes),
+        ("CPU us/op", growth(before, after, |one| one.cpu.as_secs_f64()) * 1e6 / writes),
         ("RSS MiB", mib(after.iter().map(|one| one.resident).sum())),
-    ];
-    Ok(Row { labels, figures })
+    ]
 }
 
 /// The engine's name on the command line.

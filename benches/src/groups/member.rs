@@ -2,15 +2,17 @@
 
 use std::fs;
 use std::io::Write as _;
-use std::path::Path;
-use std::sync::mpsc;
+use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, mpsc};
 
 use anyhow::{Context as _, Result, bail};
+use bytes::Bytes;
 use procfs::process::Process;
 use raft_core::{GroupId, NodeId, Role};
 use raft_net::TlsIdentity;
 use raft_node::config::EngineName;
-use raft_node::{GroupOptions, Node, Raft};
+use raft_node::{GroupOptions, Metrics, Node, Raft};
 use raft_storage::StoreOptions;
 use tokio::task::JoinSet;
 
@@ -35,7 +37,7 @@ pub(crate) fn run(id: u64, dir: &Path, engine: EngineName) -> Result<()> {
             }
             ["spread"] => runtime.block_on(spread(&node))?,
             ["load", clients, size, seconds] => {
-                runtime.block_on(load::closed(led()?, clients.parse()?, size.parse()?, seconds.parse()?))?
+                runtime.block_on(write(led()?, clients.parse()?, size.parse()?, seconds.parse()?))?
             }
             ["stop"] => {
                 runtime.block_on(async {
@@ -53,7 +55,7 @@ pub(crate) fn run(id: u64, dir: &Path, engine: EngineName) -> Result<()> {
 }
 
 /// The lines of the standard input. When it ends, so does the process, even in the middle of a long command.
-fn commands() -> mpsc::Receiver<String> {
+pub(crate) fn commands() -> mpsc::Receiver<String> {
     let (sender, lines) = mpsc::channel();
     std::thread::spawn(move || {
         std::io::stdin().lines().map_while(Result::ok).for_each(|line| drop(sender.send(line)));
@@ -62,7 +64,7 @@ fn commands() -> mpsc::Receiver<String> {
     lines
 }
 
-fn say(numbers: &[u64]) -> Result<()> {
+pub(crate) fn say(numbers: &[u64]) -> Result<()> {
     let mut out = std::io::stdout().lock();
     write!(out, "ok")?;
     for number in numbers {
@@ -72,22 +74,51 @@ fn say(numbers: &[u64]) -> Result<()> {
     Ok(out.flush()?)
 }
 
-async fn start(id: NodeId, dir: &Path, engine: EngineName) -> Result<Node> {
-    let read = |name: String| fs::read(dir.join(&name)).with_context(|| name);
-    let text = |name: String| -> Result<String> { Ok(String::from_utf8(read(name)?)?) };
-    let tls = TlsIdentity::from_pem(&text("ca.pem".into())?, &text(format!("{id}.pem"))?, &text(format!("{id}.key"))?)?;
-    let mut peers = Vec::new();
-    for line in text("peers".into())?.lines() {
-        let (peer, address) = line.split_once(' ').context("peers")?;
-        peers.push((NodeId(peer.parse()?), address.to_owned()));
+/// What a node is started with.
+pub(crate) struct Site {
+    pub(crate) tls: TlsIdentity,
+    pub(crate) peers: Vec<(NodeId, String)>,
+    pub(crate) listen: SocketAddr,
+    pub(crate) data_dir: PathBuf,
+    pub(crate) storage: StoreOptions,
+}
+
+impl Site {
+    pub(crate) fn read(id: NodeId, dir: &Path, engine: EngineName) -> Result<Self> {
+        let text = |name: String| fs::read_to_string(dir.join(&name)).with_context(|| name);
+        let tls =
+            TlsIdentity::from_pem(&text("ca.pem".into())?, &text(format!("{id}.pem"))?, &text(format!("{id}.key"))?)?;
+        let mut peers = Vec::new();
+        for line in text("peers".into())?.lines() {
+            let (peer, address) = line.split_once(' ').context("peers")?;
+            peers.push((NodeId(peer.parse()?), address.to_owned()));
+        }
+        let listen = peers.iter().find(|(peer, _)| *peer == id).context("not a peer")?.1.parse()?;
+        let mut storage = StoreOptions::default();
+        storage.engine = Some(engine.into());
+        Ok(Site { tls, peers, listen, data_dir: dir.join(format!("node-{id}")), storage })
     }
-    let own = &peers.iter().find(|(peer, _)| *peer == id).context("not a peer")?.1;
-    let listen = own.parse()?;
-    let data_dir = dir.join(format!("node-{id}"));
-    let mut storage = StoreOptions::default();
-    storage.engine = Some(engine.into());
+}
+
+async fn start(id: NodeId, dir: &Path, engine: EngineName) -> Result<Node> {
+    let Site { tls, peers, listen, data_dir, storage } = Site::read(id, dir, engine)?;
     let node = Node::builder().identity(id, CLUSTER).data_dir(data_dir).storage_options(storage);
     Ok(node.listen(listen).tls(tls).peers(peers).start().await?)
+}
+
+/// Each of the groups that this node leads gets so many `clients`.
+async fn write(led: Vec<Raft>, clients: usize, size: usize, seconds: u64) -> Result<Vec<u64>> {
+    let command = Bytes::from(vec![7; size]);
+    // In an `Arc`, so that a write does not clone the whole handle.
+    let rafts = led.into_iter().flat_map(|raft| std::iter::repeat_n(raft, clients)).map(Arc::new);
+    let writers = rafts.map(|raft| {
+        let command = command.clone();
+        move || {
+            let (raft, command) = (raft.clone(), command.clone());
+            async move { Ok(raft.propose(command).await.map(drop)?) }
+        }
+    });
+    load::closed(writers, seconds).await
 }
 
 async fn open(node: &Node, first: u64, last: u64, awake: bool, prompt: bool) -> Result<Vec<u64>> {
@@ -132,11 +163,15 @@ async fn led(node: &Node) -> Result<Vec<Raft>> {
 
 async fn figures(node: &Node) -> Result<Vec<u64>> {
     let groups = node.groups().await?;
-    let metrics = node.metrics();
-    let frames = metrics.net.as_ref().map_or(0, |net| net.snapshot().sent.iter().map(|both| both.frames).sum());
-    let syncs = metrics.storage.as_ref().map_or(0, |storage| storage.syncs());
     let leads = groups.iter().filter(|status| status.role == Role::Leader).count() as u64;
     let led = groups.iter().filter(|status| status.leader.is_some()).count() as u64;
+    process_figures(node.metrics(), leads, led)
+}
+
+/// The answer to `figures`, of a process that `leads` so many groups, and knows the leaders of `led`.
+pub(crate) fn process_figures(metrics: &Metrics, leads: u64, led: u64) -> Result<Vec<u64>> {
+    let frames = metrics.net.as_ref().map_or(0, |net| net.snapshot().sent.iter().map(|both| both.frames).sum());
+    let syncs = metrics.storage.as_ref().map_or(0, |storage| storage.syncs());
     let stat = Process::myself()?.stat()?;
     let millis = (stat.utime + stat.stime) * 1000 / procfs::ticks_per_second();
     Ok(vec![stat.rss * procfs::page_size(), millis, frames, syncs, leads, led])

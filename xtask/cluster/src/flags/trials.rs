@@ -310,7 +310,9 @@ pub struct KeysArgs {
     pub value_size: usize,
 }
 
-/// Many groups in three processes: what an idle one costs, and how load spreads over 1, 10, 100 and 1000 of them (3 minutes)
+/// Many groups in three processes: what an idle one costs, and how load spreads over 1, 10, 100 and 1000 of them (6 minutes)
+///
+/// Then the same for typed shards, beside one `Replica`.
 ///
 /// What follows `--` is for the program that measures: `-- --idle 200 --seconds 3`, say; `-- --help` lists what there is.
 #[derive(Debug, clap::Args)]
