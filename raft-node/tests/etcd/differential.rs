@@ -158,9 +158,13 @@ async fn long_reads_beside_writes_flushes_compactions_and_a_restore_get_the_repl
             if !has_restored {
                 nodes.cluster.signal(follower, Signal::STOP).unwrap();
                 let compactions = log_has(leader, "the log is compacted");
+                let postponed = log_has(leader, "the log is kept for a follower");
                 eventually("the leader compacts its log", async || {
                     write().await;
-                    (log_has(leader, "the log is compacted") > compactions + 1).then_some(())
+                    // The leader keeps its log for a follower that was frozen while a snapshot was on its way.
+                    let is_held = log_has(leader, "sending a snapshot") > 0
+                        && log_has(leader, "the log is kept for a follower") > postponed;
+                    (is_held || log_has(leader, "the log is compacted") > compactions + 1).then_some(())
                 })
                 .await;
                 nodes.cluster.signal(follower, Signal::CONT).unwrap();
