@@ -116,6 +116,11 @@ struct ReplicaPage;
 #[doc = include_str!("../../docs/clients.md")]
 struct ClientsPage;
 
+/// Compiles and runs the example of `docs/shards.md`.
+#[cfg(doctest)]
+#[doc = include_str!("../../docs/shards.md")]
+struct ShardsPage;
+
 /// Compiles and runs the examples of `docs/library.md`.
 #[cfg(doctest)]
 #[doc = include_str!("../../docs/library.md")]
