@@ -79,6 +79,8 @@ pub enum Missing {
     },
     /// A node was reached, but did not get to the request in time: it is busy, stands still, or leads without a majority.
     Answer,
+    /// No node that answered has the group. If all nodes say so, the client gives up after half a second.
+    Group,
     /// The one node that was to be asked could not be reached, or did not answer.
     Node,
 }
@@ -92,6 +94,7 @@ impl fmt::Display for Missing {
             Missing::Nodes => "no node could be reached",
             Missing::Leader => "no leader was found (is there a majority of nodes?)",
             Missing::Answer => "no answer came (is there a majority of nodes?)",
+            Missing::Group => "no node was found that has the group",
             Missing::Node => "the node did not answer",
         })
     }

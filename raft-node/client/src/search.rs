@@ -1,6 +1,6 @@
 //! The search for the leader: one request on its way from node to node.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
@@ -29,6 +29,9 @@ const TIME_TO_ANSWER: Duration = Duration::from_millis(500);
 
 /// When a patient client repeats a command after a refusal that may pass.
 const REFUSED_FOR: Duration = Duration::from_millis(20);
+
+/// How long a group that no node has is waited for. It may be about to be created.
+const TIME_TO_APPEAR: Duration = Duration::from_millis(500);
 
 /// What became of one attempt.
 pub(crate) enum Attempt {
@@ -117,7 +120,10 @@ pub(crate) struct Search {
     pub(crate) maybe_done: Option<String>,
     nodes: Complaints,
     saw_leader: bool,
+    /// Whether a node that has the group has answered.
     saw_node: bool,
+    /// The nodes that have said that they do not have the group.
+    without_group: BTreeSet<NodeId>,
     /// Whether a node was connected, although it did not answer.
     saw_connection: bool,
     /// How often a node said that it does not lead, and knows nobody who does.
@@ -147,6 +153,7 @@ impl Search {
             nodes: Complaints::default(),
             saw_leader: false,
             saw_node: false,
+            without_group: BTreeSet::new(),
             saw_connection: false,
             denials: BTreeMap::new(),
             named: None,
@@ -192,7 +199,7 @@ impl Search {
         }
         match attempt {
             Attempt::Response(response) => {
-                self.saw_node = true;
+                self.saw_node |= !matches!(response, Response::NoGroup);
                 self.judge_response(client, node, response)
             }
             Attempt::NotSent(why) if self.span.is_over() && client.inner.nodes.is_linked(node) => {
@@ -268,6 +275,11 @@ impl Search {
             Response::NoGroup => {
                 self.nodes.0.insert(node, format!("group {} is not open there", client.group_id()));
                 client.turn_from(node);
+                self.without_group.insert(node);
+                let is_nowhere = !self.saw_node && self.without_group.len() >= client.inner.nodes.count();
+                if is_nowhere && self.span.start.elapsed() >= TIME_TO_APPEAR {
+                    return Verdict::GiveUp;
+                }
                 self.again(client)
             }
             Response::Unknown => {
@@ -367,6 +379,8 @@ impl Search {
             Missing::Room { retry_after }
         } else if self.saw_node && !self.saw_leader {
             Missing::Leader
+        } else if !self.saw_node && !self.without_group.is_empty() {
+            Missing::Group
         } else if self.saw_leader || self.saw_connection {
             Missing::Answer
         } else {

@@ -46,6 +46,7 @@ pub(crate) enum Control {
     Reserve { group: GroupId, reserved: oneshot::Sender<Result<(Tools, Reservation), GroupError>> },
     Install { opened: Box<Opened>, installed: oneshot::Sender<Result<(), GroupError>> },
     Find { group: GroupId, found: oneshot::Sender<Option<Raft>> },
+    Has { group: GroupId, answer: oneshot::Sender<bool> },
     List(oneshot::Sender<Vec<GroupStatus>>),
     Stored(oneshot::Sender<Vec<GroupId>>),
     CachedBytes(oneshot::Sender<usize>),

@@ -533,6 +533,10 @@ impl<T: Transport> Host<T> {
             Control::Find { group, found } => {
                 drop(found.send(self.groups.get(&group).map(|group| group.raft.clone())));
             }
+            Control::Has { group, answer } => {
+                let is_in_use = self.groups.contains_key(&group) || self.taken.contains(&group);
+                let _ = answer.send(is_in_use || self.tools.doorkeeper.is_dormant(group));
+            }
             Control::List(list) => {
                 let mut all: Vec<_> = self.groups.values().map(|group| GroupStatus::of(group)).collect();
                 all.sort_unstable_by_key(|status| status.group);

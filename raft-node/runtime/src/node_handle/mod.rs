@@ -191,6 +191,11 @@ impl Node {
         self.ask(|found| Control::Find { group, found }).await?.ok_or(GroupError::Unknown { group })
     }
 
+    /// Whether a group is open, is being opened, or is on the disk. A node that has stopped may have any group.
+    pub(crate) async fn has_group(&self, group: GroupId) -> bool {
+        self.ask(|answer| Control::Has { group, answer }).await.unwrap_or(true)
+    }
+
     /// The groups that are open, in the order of their ids.
     ///
     /// # Errors

@@ -360,6 +360,11 @@ impl Doorkeeper {
         state.forget_naming(&members);
     }
 
+    /// Whether a group is on the disk, and not open.
+    pub(crate) fn is_dormant(&self, group: GroupId) -> bool {
+        self.lock().dormant.contains_key(&group)
+    }
+
     /// A group that is not open was deleted from the disk.
     pub(crate) fn delete(&self, group: GroupId) {
         let mut state = self.lock();

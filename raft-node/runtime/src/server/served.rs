@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use parking_lot::{Mutex, MutexGuard};
 use raft_core::{GroupId, NodeId};
+use raft_node_api::protocol::Response;
 use rand::Rng;
 
 use crate::handle::Raft;
@@ -43,6 +44,14 @@ impl Served {
         sweep(&mut known, &mut rand::rng(), |raft| raft.has_stopped());
         known.insert(group, found.clone());
         Some(found)
+    }
+
+    /// The response to a request for a group that is not open. Clients wait only for a group that some node has.
+    pub(super) async fn refusal(&self, group: GroupId) -> Response {
+        match &self.node {
+            Some(node) if node.has_group(group).await => Response::NotLeader { hint: None },
+            _ => Response::NoGroup,
+        }
     }
 
     /// A node's address, from any open group that knows it.

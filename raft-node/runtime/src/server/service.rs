@@ -382,7 +382,7 @@ impl Service {
                 Entry::Vacant(new) => match service.served.find(request.group()).await {
                     Some(raft) => new.insert(Orders::to(raft, service)),
                     None => {
-                        sink.respond(id, &Response::NoGroup);
+                        sink.respond(id, &service.served.refusal(request.group()).await);
                         answered = true;
                         continue;
                     }

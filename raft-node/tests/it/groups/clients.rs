@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use bytes::Bytes;
-use raft_node::client::{Client, Error};
+use raft_node::client::{Client, Error, Missing};
 use raft_node::{Consistency, GroupOptions};
 
 use super::machine::Numbers;
@@ -63,9 +63,24 @@ async fn a_group_that_was_stopped_is_found_again_once_it_is_open() {
 #[tokio::test]
 async fn who_asks_for_a_group_that_nobody_has_is_told_so() {
     let trio = Trio::start().await;
-    let client = trio.client(Duration::from_secs(1)).group(group(9));
-    // A read, because a write that is in flight when the time is over has an unknown outcome.
-    let error = client.read(Bytes::new(), Consistency::Linearizable).await.expect_err("there is no such group");
-    assert!(matches!(error, Error::Timeout { .. }), "{error:?}");
+    let client = trio.client(Duration::from_hours(1)).group(group(9));
+    let written = tokio::time::timeout(PATIENCE, client.write(Numbers::command(1).into())).await;
+    let error = written.expect("it does not wait for its timeout").expect_err("there is no such group");
+    assert!(matches!(error, Error::Timeout { reason: Missing::Group, .. }), "{error:?}");
     assert!(error.to_string().contains("group 9 is not open there"), "{error}");
+}
+
+#[tokio::test]
+async fn a_group_that_is_closed_on_its_only_node_is_waited_for() {
+    let trio = Trio::start().await;
+    let node = trio.node(IDS[0]);
+    node.create_group(group(3), Numbers::default(), GroupOptions::new().founders([IDS[0]])).await.expect("opened");
+    node.stop_group(group(3)).await.expect("stopped");
+    let client = trio.client(Duration::from_secs(1)).group(group(3));
+    // On a busy machine the node may not be reached in time.
+    trio.eventually("the client waits for a leader", async || {
+        let read = client.read(Bytes::new(), Consistency::Linearizable).await;
+        matches!(read, Err(Error::Timeout { reason: Missing::Leader, .. }))
+    })
+    .await;
 }
