@@ -98,7 +98,7 @@ pub use runtime::{
     GroupOptions, GroupStatus, MemberInfo, Metrics, Node, NodeBuilder, Outcome, Proposal, Raft, RaftState, ReadRequest,
     Refusal, Replies, ReplySink, RequestError, Responder, RestoreError, Shortfall, SnapshotError, SnapshotFileError,
     SnapshotMetrics, SnapshotStats, Stage, StageTimes, Staged, Stager, Standing, StateMachine, Timings,
-    TransferFailure, Work, back_up, conformance, prepare_data_dir,
+    TransferFailure, Work, back_up, back_up_group, conformance, prepare_data_dir,
 };
 
 /// Compiles the examples of `docs/changes.md`.

@@ -3,8 +3,7 @@
 use std::collections::BTreeSet;
 
 use raft_core::{GroupId, LogIndex, MembershipChange, NodeId, Term};
-use raft_node::{Consistency, GroupError, GroupOptions, Node, Raft, StartError};
-use raft_node_runtime::back_up_group;
+use raft_node::{Consistency, GroupError, GroupOptions, Node, Raft, StartError, back_up_group};
 
 use super::IDS;
 use super::machine::Numbers;
