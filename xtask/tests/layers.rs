@@ -87,6 +87,7 @@ fn replica_imports_point_one_way() {
         "machine",
         "members",
         "observer",
+        "peer_changes",
         "rights",
         "sessions",
         "survey",
