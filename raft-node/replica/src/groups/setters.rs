@@ -11,7 +11,7 @@ pub use tokio::sync::watch::Receiver;
 #[macro_export]
 macro_rules! builder_setters {
     ($inner:ident) => {
-        $crate::builder_setters! { $inner:
+        $crate::groups::setters::builder_setters! { $inner:
             tls(tls: $crate::groups::setters::TlsIdentity);
             data_dir(dir: impl Into<std::path::PathBuf>);
             peers(peers: impl IntoIterator<Item = ($crate::groups::setters::NodeId, impl Into<String>)>);
@@ -43,3 +43,4 @@ macro_rules! builder_setters {
         )*
     };
 }
+pub use builder_setters;
