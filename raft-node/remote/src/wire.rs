@@ -91,23 +91,30 @@ pub fn decode_untrusted<T: DeserializeOwned>(tag: [u8; 4], bytes: &[u8]) -> Resu
 
 /// The answer to a query that has read the state at `index`. [`format::decode_reply`] reads it.
 pub fn encode_answer<T: Serialize>(index: LogIndex, answer: &T) -> Result<Vec<u8>, String> {
-    let mut out = Limited { bytes: index.0.to_le_bytes().to_vec(), is_full: false };
-    match rmp_serde::encode::write_named(&mut out, answer) {
+    encode_within(ANSWER_BYTES, &index.0.to_le_bytes(), answer)
+}
+
+/// Like [`format::encode`], but gives up beyond `limit` bytes.
+pub fn encode_within<T: Serialize>(limit: usize, head: &[u8], value: &T) -> Result<Vec<u8>, String> {
+    let mut out = Limited { bytes: Vec::with_capacity(128), limit, is_full: false };
+    out.bytes.extend_from_slice(head);
+    match rmp_serde::encode::write_named(&mut out, value) {
         Ok(()) => Ok(out.bytes),
-        Err(_) if out.is_full => Err(format!("it has more than {ANSWER_BYTES} bytes")),
+        Err(_) if out.is_full => Err(format!("it has more than {limit} bytes")),
         Err(error) => Err(harmless(&error.to_string())),
     }
 }
 
-/// Takes [`ANSWER_BYTES`] at most.
+/// Takes `limit` bytes at most.
 struct Limited {
     bytes: Vec<u8>,
+    limit: usize,
     is_full: bool,
 }
 
 impl Write for Limited {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        if self.bytes.len() + bytes.len() > ANSWER_BYTES {
+        if self.bytes.len() + bytes.len() > self.limit {
             self.is_full = true;
             return Err(io::ErrorKind::StorageFull.into());
         }

@@ -18,6 +18,11 @@ use crate::owners::{FIRST_OWNER, Owner};
 use crate::replicated::Application;
 use crate::rights::guarded;
 
+/// The node's encoding of a command may be so many times as long as the client's, plus [`GROWTH_BYTES`]. It has the fields that
+/// an older client leaves out. Without a limit, a list of empty structs would grow a hundredfold before any right is checked.
+const GROWTH_FACTOR: usize = 8;
+const GROWTH_BYTES: usize = 4 << 10;
+
 /// A command that its client may submit.
 struct Allowed {
     /// `None` if the client asks for a session.
@@ -34,10 +39,13 @@ struct Allowed {
 pub(crate) fn normalise<A: Application>(sent: &[u8]) -> Result<(A::Command, Vec<u8>), ReplicaError> {
     let refused = |what, why| ReplicaError::Refused(format!("the command cannot be {what}: {why}"));
     let command = wire::decode_untrusted(format::COMMAND, sent).map_err(|why| refused("decoded", why))?;
-    let bytes = format::encode(format::COMMAND, &command).map_err(|why| refused("encoded", why))?;
+    let limit = GROWTH_FACTOR * sent.len() + GROWTH_BYTES;
+    let bytes = wire::encode_within(limit, &format::COMMAND, &command)
+        .map_err(|why| refused("encoded with all its fields", why))?;
     if bytes == sent {
         return Ok((command, bytes));
     }
+    drop(command);
     // The rights are checked on the command that the nodes will apply.
     let command = wire::decode_untrusted(format::COMMAND, &bytes).map_err(|why| refused("decoded again", why))?;
     Ok((command, bytes))

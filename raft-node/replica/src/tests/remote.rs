@@ -40,6 +40,14 @@ enum Command {
     Needs(u32),
     Reset,
     Not(Box<Command>),
+    Notes(Vec<Note>),
+}
+
+#[derive(Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+struct Note {
+    author: String,
+    subject: String,
 }
 
 const ONE: Command = Command::Add { more: 1 };
@@ -66,7 +74,7 @@ impl<const USES_TIME: bool> App for Counter<USES_TIME> {
             Command::Add { more } => self.sum += more,
             Command::Seconds => return self.now.as_secs(),
             Command::Reset => self.sum = 0,
-            Command::Needs(_) | Command::Not(_) => {}
+            Command::Needs(_) | Command::Not(_) | Command::Notes(_) => {}
         }
         self.sum
     }
@@ -315,6 +323,16 @@ async fn a_remote_puts_only_its_own_well_formed_commands_into_the_log() {
 fn a_command_that_names_its_fields_by_position_is_encoded_anew() {
     let by_position = [&format::COMMAND[..], b"\x81\x00\x91\x01"].concat();
     assert_eq!(crate::clients::normalise::<Counter>(&by_position), Ok((ONE, encoded(&ONE))));
+}
+
+#[test]
+fn a_command_gets_the_fields_that_it_leaves_out_unless_it_grows_too_much() {
+    let normalise = |empty_notes: u16| {
+        let list = [&b"\xdc"[..], &empty_notes.to_be_bytes(), &vec![0x80; empty_notes.into()]].concat();
+        crate::clients::normalise::<Counter>(&[&format::COMMAND[..], b"\x81\xa5Notes", &list].concat())
+    };
+    assert_eq!(normalise(1).unwrap().1, encoded(&Command::Notes(vec![Note::default()])));
+    assert_refused(normalise(1000).map(drop), "more than");
 }
 
 #[tokio::test]
