@@ -123,9 +123,8 @@ fn admin_call(request: &Request) -> Option<Admin> {
         Request::Member { .. } => Some(Admin::ChangeMembers),
         Request::Transfer { .. } => Some(Admin::TransferLeadership),
         Request::Snapshot { .. } => Some(Admin::Snapshot),
-        Request::Backup { .. } => Some(Admin::Backup),
-        // A client needs these to find the members, and to stay with its cluster.
-        Request::Read { .. } | Request::Status { .. } => None,
+        // A client needs the first two to find the members, and to stay with its cluster. No client gets a backup.
+        Request::Read { .. } | Request::Status { .. } | Request::Backup { .. } => None,
     }
 }
 

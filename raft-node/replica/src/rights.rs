@@ -55,8 +55,6 @@ pub enum Admin {
     TransferLeadership,
     /// Has a node write a snapshot, and compact its log.
     Snapshot,
-    /// Fetches a backup, which holds the whole state.
-    Backup,
     /// Has all members compute a checksum of their state.
     Verify,
 }
@@ -207,7 +205,6 @@ where
             Call::Admin(Admin::ChangeMembers) => "change the members",
             Call::Admin(Admin::TransferLeadership) => "transfer leadership",
             Call::Admin(Admin::Snapshot) => "ask for a snapshot",
-            Call::Admin(Admin::Backup) => "fetch a backup",
             Call::Admin(Admin::Verify) => "ask for checksums",
         };
         let Caller { name, group } = caller;

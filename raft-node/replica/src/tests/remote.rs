@@ -9,7 +9,7 @@ use futures_util::future::join_all;
 use raft_core::NodeId;
 use raft_net::TlsIdentity;
 use raft_net::pki::{CertificateAuthority, DEFAULT_VALIDITY};
-use raft_node_api::protocol::MemberChange;
+use raft_node_api::protocol::{BackupPiece, MemberChange};
 use raft_node_api::sessions::{Answer, Envelope, Refused};
 use raft_node_client::{Client, Consistency, Error};
 use raft_node_remote::wire::{self, Place, Submission};
@@ -277,6 +277,20 @@ async fn by_default_no_remote_is_served_and_a_wrong_certificate_is_told_at_once(
 }
 
 #[tokio::test]
+async fn no_client_gets_a_backup() {
+    for serves_clients in [false, true] {
+        let builder = move |_| {
+            let builder = Replica::builder(Counter::<false>::default());
+            if serves_clients { builder.serve_clients(|_, _| true) } else { builder }
+        };
+        let cluster = TestCluster::start_with(1, builder).await.unwrap();
+        let client = remote(&cluster, "root").await.client();
+        let piece = client.backup_piece(NodeId(1), BackupPiece::first(1, true), Duration::from_mins(1)).await;
+        assert!(matches!(&piece, Err(Error::BadRequest(why)) if why.contains("sends no backups")), "{piece:?}");
+    }
+}
+
+#[tokio::test]
 async fn a_remote_puts_only_its_own_well_formed_commands_into_the_log() {
     let cluster = cluster::<true>().await;
     let (web, other) = (remote(&cluster, "web").await.client(), remote(&cluster, "other").await.client());
@@ -343,7 +357,7 @@ async fn a_client_that_opens_sessions_without_end_is_held_back_alone() {
     let is_held_back = |outcome: &Result<Bytes, Error>| {
         outcome.as_ref().is_err_and(|error| error.to_string().contains("too many sessions"))
     };
-    let burst = || join_all((0..2500).map(|_| flooding.write_harmless(open.clone(), flooding.deadline())));
+    let burst = || join_all((0..6000).map(|_| flooding.write_harmless(open.clone(), flooding.deadline())));
     soon(async { while !burst().await.iter().any(is_held_back) {} }).await;
     assert_eq!(web.submit(ONE).await, Ok(1));
 }
