@@ -30,6 +30,7 @@ pub struct ClientEndpoint {
     endpoints: Endpoints,
     config: ClientConfig,
     tls: TlsIdentity,
+    alpn: &'static [u8],
     limits: Limits,
     congestion_control: CongestionControl,
     founding: Stated,
@@ -65,7 +66,7 @@ impl ClientEndpoint {
         Ok(ClientEndpoint { congestion_control, tcp_at_once, ..Self::forwarding(tls, limits)? })
     }
 
-    fn open(tls: &TlsIdentity, limits: Limits, alpn: &[u8]) -> Result<Self, NetError> {
+    fn open(tls: &TlsIdentity, limits: Limits, alpn: &'static [u8]) -> Result<Self, NetError> {
         limits.check().map_err(|(key, reason)| NetError::Setting { key, reason })?;
         Handle::try_current().map_err(|_| NetError::NoRuntime)?;
         // The stream carries only replies, and no heartbeat waits behind them. With a large window, it has to be
@@ -79,6 +80,7 @@ impl ClientEndpoint {
             endpoints,
             config,
             tls: tls.clone(),
+            alpn,
             limits,
             congestion_control,
             founding: Stated::Nothing,
@@ -106,13 +108,13 @@ impl ClientEndpoint {
         ClientEndpoint { founding, ..self }
     }
 
-    /// The same socket, for a node that forwards with another certificate on new connections.
+    /// The same socket, with another certificate on new connections.
     ///
     /// # Errors
     /// The certificate is not usable.
     #[doc(hidden)]
     pub fn renewed(&self, tls: &TlsIdentity) -> Result<Self, NetError> {
-        let config = dialling(tls, &self.limits, self.congestion_control, ALPN_FORWARD)?;
+        let config = dialling(tls, &self.limits, self.congestion_control, self.alpn)?;
         Ok(ClientEndpoint { config, tls: tls.clone(), ..self.clone() })
     }
 

@@ -127,7 +127,7 @@ impl Forwarder {
         if founding.id() != dialled.founding.id() || !tls.is_copy_of(&dialled.tls) {
             let nodes = &dialled.client.inner.nodes;
             // Does not fail: the transport has accepted the certificate.
-            let endpoint = nodes.endpoint().renewed(&tls).unwrap_or_else(|_| nodes.endpoint().clone());
+            let endpoint = nodes.endpoint().renewed(&tls).unwrap_or_else(|_| nodes.endpoint());
             dialled.client = client_of(nodes.through(endpoint.stating(founding)));
             dialled.tls = tls.clone();
             dialled.founding = founding;

@@ -47,7 +47,8 @@ pub(crate) struct Nodes {
 /// Connects to nodes.
 #[derive(Clone)]
 struct Connector {
-    endpoint: ClientEndpoint,
+    /// It is replaced when the certificate is renewed.
+    endpoint: Arc<Mutex<ClientEndpoint>>,
     timeout: Duration,
     silence: Duration,
     max_response_bytes: usize,
@@ -115,7 +116,7 @@ impl Nodes {
     /// For a caller that is a node. No other node is known yet.
     pub(crate) fn of_node(endpoint: ClientEndpoint, dial_timeout: Duration, silence: Duration) -> Self {
         let connector = Connector {
-            endpoint,
+            endpoint: Arc::new(Mutex::new(endpoint)),
             timeout: dial_timeout,
             silence,
             max_response_bytes: MAX_RESPONSE_BYTES,
@@ -125,7 +126,12 @@ impl Nodes {
     }
 
     pub(crate) fn use_tcp_at_once(&mut self) {
-        self.connector.endpoint = self.connector.endpoint.clone().over_tcp();
+        self.dial_through(self.endpoint().over_tcp());
+    }
+
+    /// Makes new connections through `endpoint`. The open ones stay.
+    pub(crate) fn dial_through(&self, endpoint: ClientEndpoint) {
+        *self.connector.endpoint.lock() = endpoint;
     }
 
     /// The same nodes at the same addresses, to be connected anew through `endpoint`.
@@ -135,6 +141,7 @@ impl Nodes {
             *copy.places() = slot.places().clone();
             (node, copy)
         };
+        let endpoint = Arc::new(Mutex::new(endpoint));
         Nodes {
             connector: Connector { endpoint, lookups: Lookups::default(), ..self.connector },
             slots: Mutex::new(self.lock().iter().map(unconnected).collect()),
@@ -150,8 +157,8 @@ impl Nodes {
         self.connector.max_response_bytes = bytes;
     }
 
-    pub(crate) fn endpoint(&self) -> &ClientEndpoint {
-        &self.connector.endpoint
+    pub(crate) fn endpoint(&self) -> ClientEndpoint {
+        self.connector.endpoint.lock().clone()
     }
 
     pub(crate) fn ids(&self) -> Vec<NodeId> {
@@ -331,7 +338,7 @@ impl Nodes {
     pub(crate) async fn close(&self) {
         self.close_links();
         // Only a courtesy: a node that is not told notices by itself that the client is gone.
-        let _ = tokio::time::timeout(FAREWELL, self.connector.endpoint.close()).await;
+        let _ = tokio::time::timeout(FAREWELL, self.endpoint().close()).await;
     }
 
     fn close_links(&self) {
@@ -386,7 +393,8 @@ impl Connector {
     async fn dial(&self, node: NodeId, addresses: Vec<String>, timeout: Duration) -> Result<(String, Arc<Link>), Miss> {
         let name = addresses.join(" or ");
         let dials = addresses.into_iter().map(|address| {
-            let Connector { endpoint, lookups, .. } = self.clone();
+            let endpoint = self.endpoint.lock().clone();
+            let lookups = self.lookups.clone();
             async move {
                 let found = lookups.find(&endpoint, &address).await?;
                 let connection = endpoint.connect_to_any(node, &address, found).await?;

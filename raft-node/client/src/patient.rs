@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use raft_core::GroupId;
+use raft_net::TlsIdentity;
 use tokio::time::Instant;
 
 use crate::search::Copies;
@@ -44,6 +45,16 @@ impl Client {
     /// See [`Error`].
     pub async fn write_harmless(&self, command: Bytes, end: Instant) -> Result<Bytes, Error> {
         Ok(self.run_write(command, Copies::AreHarmless, until(end)).await?.0)
+    }
+
+    /// Makes new connections with this certificate, for all clients that share the connections.
+    ///
+    /// # Errors
+    /// [`Error::Config`]: the certificate is not usable.
+    pub fn renew_tls(&self, tls: &TlsIdentity) -> Result<(), Error> {
+        let nodes = &self.inner.nodes;
+        nodes.dial_through(nodes.endpoint().renewed(tls).map_err(|error| Error::Config(error.to_string()))?);
+        Ok(())
     }
 
     /// The UDP port from which nodes are dialled.

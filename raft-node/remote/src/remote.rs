@@ -9,7 +9,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use raft_core::{GroupId, LogIndex};
-use raft_net::TlsIdentity;
+use raft_net::{CertifiedName, TlsIdentity};
 use raft_node_api::ShardId;
 use raft_node_client::{Client, ClientConfig, Consistency, Forwarder};
 use serde::Serialize;
@@ -78,8 +78,8 @@ struct Inner {
 /// Who keeps the addresses and connections up to date.
 #[derive(Clone)]
 enum Connections {
-    /// A task that follows the members. It ends when the set is dropped.
-    Own { _following: Arc<JoinSet<()>> },
+    /// A task that follows the members. It ends when the set is dropped. `name` is in the client's certificate.
+    Own { _following: Arc<JoinSet<()>>, name: CertifiedName },
     /// The node within which this client runs.
     OfNode(Forwarder),
 }
@@ -122,15 +122,32 @@ impl<C, R, Q, A> Remote<C, R, Q, A> {
         options: RemoteOptions,
     ) -> Result<Self, ReplicaError> {
         let addresses: Vec<String> = addresses.into_iter().map(Into::into).collect();
-        let cluster = tls.name().cluster.clone();
+        let name = tls.name().clone();
         let mut config = ClientConfig::new([].into(), tls);
         config.timeout = options.timeout;
         config.attempt_timeout = DIAL_TIMEOUT;
         config.tcp_at_once = options.tcp_at_once;
         let client = Client::find(&addresses, config).await?.patient(GroupId::FIRST, options.timeout);
         let mut following = JoinSet::new();
-        following.spawn(client.clone().follow_members(addresses, cluster));
-        Ok(Self::new(Connections::Own { _following: Arc::new(following) }, client))
+        following.spawn(client.clone().follow_members(addresses, name.cluster.clone()));
+        Ok(Self::new(Connections::Own { _following: Arc::new(following), name }, client))
+    }
+
+    /// Makes all new connections with a renewed certificate, also those of this client's clones and shards. Open connections,
+    /// calls and streams go on.
+    ///
+    /// # Errors
+    /// [`ReplicaError::Refused`] if the certificate is not usable, or has another name or cluster. The former one stays in use.
+    pub fn renew_tls(&self, tls: &TlsIdentity) -> Result<(), ReplicaError> {
+        let why = match &self.inner.connections {
+            Connections::Own { name, .. } if name == tls.name() => {
+                return self.client().renew_tls(tls).map_err(ReplicaError::of_read);
+            }
+            // Sessions belong to a name.
+            Connections::Own { name, .. } => format!("the new certificate is for {}, but this is {name}", tls.name()),
+            Connections::OfNode(_) => "this client has the certificate of its node".to_owned(),
+        };
+        Err(ReplicaError::Refused(why))
     }
 
     /// A client of `group` within a node, with the node's certificate and addresses.

@@ -166,6 +166,13 @@ async fn assert_denied<T: std::fmt::Debug>(call: impl AsyncFn() -> Result<T, Err
     }
 }
 
+/// A certificate for the client `web` that the nodes do not accept.
+fn of_another_authority() -> TlsIdentity {
+    let authority = CertificateAuthority::generate(DEFAULT_VALIDITY).unwrap();
+    let own = authority.issue_client("test", "web", DEFAULT_VALIDITY).unwrap();
+    TlsIdentity::from_pem(&authority.credentials().cert_pem, &own.cert_pem, &own.key_pem).unwrap()
+}
+
 fn encoded(command: &Command) -> Vec<u8> {
     format::encode(format::COMMAND, command).unwrap()
 }
@@ -268,11 +275,8 @@ async fn by_default_no_remote_is_served_and_a_wrong_certificate_is_told_at_once(
     assert_refused(web.submit(ONE).await, "serve_clients");
     assert_refused(web.query_stale(Query::Sum).await, "serve_clients");
 
-    let authority = CertificateAuthority::generate(DEFAULT_VALIDITY).unwrap();
-    let own = authority.issue_client("test", "web", DEFAULT_VALIDITY).unwrap();
-    let stranger = TlsIdentity::from_pem(&authority.credentials().cert_pem, &own.cert_pem, &own.key_pem).unwrap();
     let address = cluster.leader().await.unwrap().raft().address().unwrap().to_string();
-    assert_refused(CounterRemote::connect([&address], stranger).await, &address);
+    assert_refused(CounterRemote::connect([&address], of_another_authority()).await, &address);
     assert_refused(CounterRemote::connect(["no-port"], cluster.client_tls("web").unwrap()).await, "host:port");
 }
 
@@ -399,6 +403,29 @@ async fn a_remote_finds_the_members_from_one_address_and_follows_them() {
     until(|| web.client().nodes().contains(&spare)).await;
     cluster.crash(NodeId(1)).await.unwrap();
     assert_eq!(web.submit(ONE).await, Ok(1));
+}
+
+#[tokio::test]
+async fn a_remote_makes_new_connections_with_its_renewed_certificate() {
+    let builder = |_| Replica::builder(Counter::<false>::default()).serve_clients(|_, _| true);
+    let mut cluster = TestCluster::start_with(1, builder).await.unwrap();
+    let web = remote(&cluster, "web").await;
+    assert_eq!(web.submit(ONE).await, Ok(1));
+    assert_refused(web.renew_tls(&cluster.client_tls("root").unwrap()), "the new certificate is for");
+
+    web.clone().renew_tls(&of_another_authority()).unwrap();
+    cluster.restart(NodeId(1)).await.unwrap();
+    let impatient = web.client().with_timeout(Duration::from_secs(2));
+    let is_refused =
+        async || impatient.status(NodeId(1)).await.is_err_and(|why| why.to_string().contains("certificate"));
+    soon(async {
+        while !is_refused().await {
+            sleep(POLL_INTERVAL).await;
+        }
+    })
+    .await;
+    web.renew_tls(&cluster.client_tls("web").unwrap()).unwrap();
+    assert_eq!(web.submit(ONE).await, Ok(2));
 }
 
 #[tokio::test]
