@@ -1,10 +1,12 @@
-//! Runs the queries of a [`ConcurrentReads`] application and the reads of views, beside each other and beside commands.
+//! Runs the queries of a [`ConcurrentReads`] application, the reads of views and the background queries of clients, beside
+//! each other and beside commands.
 
 use std::any::Any;
 use std::sync::Arc;
 
-use parking_lot::{Mutex, RwLock};
+use parking_lot::{Condvar, Mutex};
 use tokio::sync::Semaphore;
+use tokio::task::JoinHandle;
 use tokio::time::{Instant, timeout_at};
 
 use super::disk::{ConcurrentReads, OnDisk};
@@ -17,14 +19,33 @@ const IN_PROGRESS: usize = 64;
 pub(super) struct Readers {
     /// The application's reader, once a query has asked for it. The state machine does not know its type.
     reader: Mutex<Option<Arc<dyn Any + Send + Sync>>>,
-    /// Each query that runs holds this lock for reading.
-    running: RwLock<()>,
+    /// How many queries are [`Running`].
+    running: Mutex<usize>,
+    ended: Condvar,
     room: Arc<Semaphore>,
+}
+
+/// A node that stops waits until this is dropped.
+struct Running(Arc<Readers>);
+
+impl Running {
+    fn new(readers: Arc<Readers>) -> Self {
+        *readers.running.lock() += 1;
+        Running(readers)
+    }
+}
+
+impl Drop for Running {
+    fn drop(&mut self) {
+        *self.0.running.lock() -= 1;
+        self.0.ended.notify_all();
+    }
 }
 
 impl Readers {
     pub(super) fn new() -> Self {
-        Readers { reader: Mutex::default(), running: RwLock::default(), room: Arc::new(Semaphore::new(IN_PROGRESS)) }
+        let room = Arc::new(Semaphore::new(IN_PROGRESS));
+        Readers { reader: Mutex::default(), running: Mutex::new(0), ended: Condvar::new(), room }
     }
 
     /// Runs `query` on a thread for blocking work, if there is room for it before `end`.
@@ -47,10 +68,25 @@ impl Readers {
         let place = timeout_at(end, self.room.clone().acquire_owned()).await.map_err(full)?;
         let task = tokio::task::spawn_blocking(move || {
             let _place = place;
-            let _running = self.running.read();
-            work(&self)
+            let running = Running::new(self);
+            work(&running.0)
         });
         joined(task.await).unwrap_or(Err(ReplicaError::Stopped))
+    }
+
+    /// Starts `work` that holds a view of the state already, unless there is no room now. The caller must have the state
+    /// locked, so that a node that stops waits for the work.
+    pub(super) fn start<T: Send + 'static>(
+        self: &Arc<Self>,
+        work: impl FnOnce() -> T + Send + 'static,
+    ) -> Option<JoinHandle<T>> {
+        let place = self.room.clone().try_acquire_owned().ok()?;
+        let running = Running::new(self.clone());
+        Some(tokio::task::spawn_blocking(move || {
+            let _place = place;
+            let _running = running;
+            work()
+        }))
     }
 
     fn reader<D: ConcurrentReads>(
@@ -78,7 +114,7 @@ impl Readers {
     /// Waits for the queries that run, since their reader may keep the database open. The state must be gone already.
     pub(super) fn close(&self) {
         self.renew();
-        drop(self.running.write());
+        self.ended.wait_while(&mut self.running.lock(), |running| *running > 0);
     }
 }
 
@@ -88,5 +124,28 @@ pub(super) fn joined<T>(outcome: Result<T, tokio::task::JoinError>) -> Option<T>
         Ok(value) => Some(value),
         Err(Ok(panic)) => std::panic::resume_unwind(panic),
         Err(Err(_)) => None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn work_that_waits_for_a_thread_has_a_place_and_is_waited_for() {
+        let runtime = tokio::runtime::Builder::new_current_thread().max_blocking_threads(1).build().unwrap();
+        let _entered = runtime.enter();
+        let (release, released) = std::sync::mpsc::channel::<()>();
+        runtime.spawn_blocking(move || released.recv());
+        let readers = Arc::new(Readers::new());
+        let database = Arc::new(());
+        let start = |_| {
+            let view = database.clone();
+            readers.start(move || drop(view))
+        };
+        assert_eq!((0..=IN_PROGRESS).filter_map(start).count(), IN_PROGRESS);
+        drop(release);
+        readers.close();
+        assert_eq!(Arc::strong_count(&database), 1);
     }
 }

@@ -4,11 +4,12 @@ use std::marker::PhantomData;
 use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
-use raft_core::GroupId;
+use raft_core::{GroupId, LogIndex};
 use raft_net::ClientConnection;
 use raft_node_remote::wire;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
+use tokio::task::JoinHandle;
 
 use super::error::{ReplicaError, caught};
 use super::reads;
@@ -29,6 +30,26 @@ pub trait Queries {
     /// Answers a query, on one node. Commands wait while this runs, so it must be short, whatever a client asks. It must
     /// change nothing. After a panic the query is refused, and the node goes on.
     fn query(&self, query: Self::Query) -> Self::Answer;
+
+    /// For a query that may take long: fixes the present state, and returns what answers the query on a thread for blocking
+    /// work. With `None`, the default, [`query`](Self::query) is called instead.
+    ///
+    /// Commands wait while this runs, but go on while the closure does, which must not see them. So make a cheap copy or open
+    /// a read transaction here, and read in the closure. It counts as one of the node's 64 [queries](crate::Replica::query),
+    /// and a node that stops waits for it.
+    fn background_query(&self, query: &Self::Query) -> Option<Box<dyn FnOnce() -> Self::Answer + Send>> {
+        let _ = query;
+        None
+    }
+}
+
+/// What has become of a query when the state is unlocked again.
+pub(super) enum Queried {
+    /// The encoded answer.
+    Answered(Vec<u8>),
+    InBackground(JoinHandle<Result<Vec<u8>, ReplicaError>>),
+    /// The node has too many queries in the background.
+    NoRoom,
 }
 
 /// What a client asks for. The closure of [`serve_clients`](crate::ReplicaBuilder::serve_clients) decides about it.
@@ -146,14 +167,14 @@ impl<A: Application> Rights<A> {
         }
     }
 
-    /// Decodes a query, checks the caller's right to it, and returns the encoded answer.
+    /// Decodes a query, checks the caller's right to it, and runs or starts it.
     pub(super) async fn query(
         &self,
         caller: Caller<'_>,
         body: &[u8],
         state: &State<A>,
         shared: &Shared,
-    ) -> Result<Vec<u8>, ReplicaError> {
+    ) -> Result<Queried, ReplicaError> {
         self.typed.as_ref().ok_or_else(not_served)?.query(caller, body, state, shared).await
     }
 }
@@ -184,7 +205,7 @@ trait Typed<A>: Send + Sync {
         body: &'a [u8],
         state: &'a State<A>,
         shared: &'a Shared,
-    ) -> BoxFuture<'a, Result<Vec<u8>, ReplicaError>>;
+    ) -> BoxFuture<'a, Result<Queried, ReplicaError>>;
 }
 
 struct Closure<A, F> {
@@ -234,19 +255,38 @@ where
         body: &'a [u8],
         state: &'a State<A>,
         shared: &'a Shared,
-    ) -> BoxFuture<'a, Result<Vec<u8>, ReplicaError>> {
+    ) -> BoxFuture<'a, Result<Queried, ReplicaError>> {
         Box::pin(async move {
             let query: QueryOf<A> = guarded("the decoder of queries", || {
                 wire::decode_untrusted(wire::QUERY, body)
                     .map_err(|why| ReplicaError::Refused(format!("the query cannot be decoded: {why}")))
             })?;
             self.check(caller, Call::Query(&query))?;
-            let run = |state: &A::State| guarded("the query", || Ok((shared.feed.state_index(), state.query(query))));
-            let (index, answer) = reads::read(state, &shared.work, run).await??;
-            guarded("the encoder of answers", move || {
-                wire::encode_answer(index, &answer)
-                    .map_err(|why| ReplicaError::Refused(format!("the answer cannot be encoded: {why}")))
-            })
+            let run = |state: &A::State| {
+                let index = shared.feed.state_index();
+                let Some(later) = state.background_query(&query) else {
+                    return Ran::AtOnce(index, state.query(query));
+                };
+                let work = move || guarded("the query", || encode_answer(index, later()));
+                Ran::Later(shared.readers.start(work).map_or(Queried::NoRoom, Queried::InBackground))
+            };
+            match reads::read(state, &shared.work, |state| guarded("the query", || Ok(run(state)))).await?? {
+                Ran::AtOnce(index, answer) => encode_answer(index, answer).map(Queried::Answered),
+                Ran::Later(queried) => Ok(queried),
+            }
         })
     }
+}
+
+/// Takes an answer out of the state's lock, so that commands do not wait for its encoding.
+enum Ran<Answer> {
+    AtOnce(LogIndex, Answer),
+    Later(Queried),
+}
+
+fn encode_answer(index: LogIndex, answer: impl Serialize) -> Result<Vec<u8>, ReplicaError> {
+    guarded("the encoder of answers", move || {
+        wire::encode_answer(index, &answer)
+            .map_err(|why| ReplicaError::Refused(format!("the answer cannot be encoded: {why}")))
+    })
 }

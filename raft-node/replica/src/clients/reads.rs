@@ -10,10 +10,14 @@ use raft_node_runtime::server::Ticket;
 use tokio::time::{Instant, timeout, timeout_at};
 
 use super::{Clients, refuse, watch};
+use crate::error::ReplicaError;
 use crate::replicated::Application;
+use crate::rights::Queried;
 
 /// How long queries wait for this node to catch up, and again for its state, before their client is sent to another node.
 const WAIT_FOR: Duration = Duration::from_secs(2);
+/// When to repeat a query for which the node had no thread.
+const RETRY_AFTER: Duration = Duration::from_millis(50);
 
 impl<A: Application> Clients<A> {
     /// Answers queries once this node has applied all that was committed before they came.
@@ -57,20 +61,32 @@ impl<A: Application> Clients<A> {
             let turn = ticket.turn().await;
             tokio::task::yield_now().await;
             if let Some(busy) = ticket.refuses_answer() {
-                drop(turn);
                 ticket.fail(busy);
                 continue;
             }
             let end = if is_locked { Instant::now() } else { Instant::now() + WAIT_FOR };
             let query = self.rights.query(self.caller(ticket.caller()), &body, &self.state, &self.shared);
             let answered = timeout_at(end, query).await;
-            drop(turn);
             is_locked = answered.is_err();
             match answered {
-                Ok(Ok(answer)) => ticket.respond(&Response::Done(answer.into())),
+                Ok(Ok(Queried::Answered(answer))) => respond(ticket, Ok(answer)),
+                Ok(Ok(Queried::InBackground(task))) => {
+                    self.runtime.spawn(async move {
+                        respond(ticket, task.await.unwrap_or(Err(ReplicaError::Stopped)));
+                        drop(turn);
+                    });
+                }
+                Ok(Ok(Queried::NoRoom)) => ticket.respond(&Response::Busy { retry_after: RETRY_AFTER }),
                 Ok(Err(refusal)) => refuse(ticket, refusal),
                 Err(_) => self.redirect(ticket),
             }
         }
+    }
+}
+
+fn respond(ticket: Ticket, answer: Result<Vec<u8>, ReplicaError>) {
+    match answer {
+        Ok(answer) => ticket.respond(&Response::Done(answer.into())),
+        Err(refusal) => refuse(ticket, refusal),
     }
 }

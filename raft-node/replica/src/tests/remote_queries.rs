@@ -1,4 +1,4 @@
-//! The queries of clients: what their answers may cost a node, and when they need a majority.
+//! The queries of clients: what they may cost a node, and when they need a majority.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -9,8 +9,10 @@ use raft_core::{GroupId, NodeId};
 use raft_net::{ClientEndpoint, Limits};
 use raft_node_api::Consistency;
 use raft_node_api::protocol::Request;
-use raft_node_remote::wire;
+use raft_node_remote::{RemoteOptions, wire};
 use serde::{Deserialize, Serialize};
+use tokio::sync::RwLock;
+use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
 use super::{POLL_INTERVAL, soon};
@@ -101,4 +103,86 @@ async fn without_a_majority_only_a_stale_query_is_answered() {
     }
     assert_eq!(web.query_stale(2).await.unwrap(), "xx");
     assert!(timeout(Duration::from_secs(1), web.query(2)).await.is_err(), "it waits for a majority");
+}
+
+/// Counts its commands. Its slow queries last as long as the `gate` is locked.
+#[derive(Clone, Default, Serialize, Deserialize)]
+struct Gated {
+    count: u64,
+    #[serde(skip)]
+    gate: Arc<RwLock<()>>,
+    #[serde(skip)]
+    slow_queries: Arc<AtomicUsize>,
+}
+
+#[derive(Serialize, Deserialize)]
+enum Count {
+    Quickly,
+    Slowly,
+    WithPanic,
+}
+
+impl App for Gated {
+    type Command = ();
+    type Reply = ();
+
+    fn apply(&mut self, (): ()) {
+        self.count += 1;
+    }
+}
+
+impl Queries for Gated {
+    type Query = Count;
+    type Answer = u64;
+
+    fn query(&self, _: Count) -> u64 {
+        self.count
+    }
+
+    fn background_query(&self, query: &Count) -> Option<Box<dyn FnOnce() -> u64 + Send>> {
+        let view = self.clone();
+        match query {
+            Count::Quickly => None,
+            Count::Slowly => Some(Box::new(move || {
+                view.slow_queries.fetch_add(1, Ordering::Relaxed);
+                drop(view.gate.blocking_read());
+                view.count
+            })),
+            Count::WithPanic => Some(Box::new(|| panic!("on purpose"))),
+        }
+    }
+}
+
+#[tokio::test]
+async fn four_slow_queries_of_a_client_run_at_a_time_and_hold_up_neither_commands_nor_other_clients() {
+    let app = Gated::default();
+    let Gated { gate, slow_queries, .. } = app.clone();
+    let builder = move |_| Replica::builder(app.clone()).serve_clients(|_, _| true);
+    let cluster = TestCluster::start_with(1, builder).await.unwrap();
+    let connect =
+        async |name| cluster.remote_with(name, RemoteOptions::default().timeout(Duration::from_mins(2))).await.unwrap();
+    let closed = gate.write().await;
+    let mut slow = JoinSet::new();
+    for client in [connect("report").await, connect("report").await] {
+        for _ in 0..3 {
+            let client = client.clone();
+            slow.spawn(async move { client.query_with_index(Count::Slowly).await.unwrap() });
+        }
+    }
+    soon(async {
+        while slow_queries.load(Ordering::Relaxed) < 4 {
+            sleep(POLL_INTERVAL).await;
+        }
+    })
+    .await;
+
+    let web = connect("web").await;
+    let (written, ()) = web.submit_with_index(()).await.unwrap();
+    assert_eq!(web.query(Count::Quickly).await, Ok(1));
+    assert_eq!(web.query(Count::WithPanic).await, Err(ReplicaError::Refused("the query has panicked".to_owned())));
+    assert_eq!(slow_queries.load(Ordering::Relaxed), 4);
+    drop(closed);
+    for (index, count) in slow.join_all().await {
+        assert_eq!(count, u64::from(index >= written), "the index is that of the state that was read");
+    }
 }

@@ -50,7 +50,7 @@ pub(super) struct Allowance {
     /// A permit for each of [`TAKEN_BYTES`].
     pub(super) taken_bytes: Arc<Semaphore>,
     /// A permit for each of [`TURNS`].
-    pub(super) turns: Semaphore,
+    pub(super) turns: Arc<Semaphore>,
 }
 
 impl Allowance {
@@ -58,7 +58,7 @@ impl Allowance {
         let [in_flight, untaken] = [const { AtomicUsize::new(0) }; 2];
         let large_requests = Arc::new(Semaphore::new(CONNECTIONS));
         let taken_bytes = Arc::new(Semaphore::new(TAKEN_BYTES));
-        Allowance { limit, in_flight, untaken, large_requests, taken_bytes, turns: Semaphore::new(TURNS) }
+        Allowance { limit, in_flight, untaken, large_requests, taken_bytes, turns: Arc::new(Semaphore::new(TURNS)) }
     }
 
     /// Admits up to `wanted` more requests; returns how many. For each of these, [`end`](Self::end) follows.

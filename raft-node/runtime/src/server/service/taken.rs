@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use raft_node_api::protocol::{Request, Response};
-use tokio::sync::{OwnedSemaphorePermit, SemaphorePermit};
+use tokio::sync::OwnedSemaphorePermit;
 
 use super::administer::administer;
 use super::{Handler, respond_later};
@@ -88,8 +88,8 @@ impl Ticket {
     }
 
     /// Waits for one of the few turns that the caller has for long work, on all its connections together.
-    pub async fn turn(&self) -> Option<SemaphorePermit<'_>> {
-        self.batch.origin.sink.allowance().turns.acquire().await.ok()
+    pub async fn turn(&self) -> Option<OwnedSemaphorePermit> {
+        self.batch.origin.sink.allowance().turns.clone().acquire_owned().await.ok()
     }
 
     /// An error if the answer to a query would be dropped, because the client is gone, or does not take its answers.
