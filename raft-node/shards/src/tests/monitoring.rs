@@ -60,9 +60,11 @@ async fn a_node_that_is_not_fit_leaves_its_shards_to_other_leaders() {
     let cluster = start(2).await;
     let (holders, _) = create(&node(&cluster, NodeId(1)), SHARD, 2).await;
     let preferred = node(&cluster, holders[0]);
-    let leader = || preferred.local(SHARD).and_then(|copy| *copy.raft().leader().borrow());
+    until(async || preferred.local(SHARD).is_some()).await;
+    let copy = preferred.local(SHARD).unwrap();
     for (is_fit, expected) in [(true, holders[0]), (false, holders[1]), (true, holders[0])] {
         preferred.follower.set_fit_to_lead(is_fit);
-        until(async || leader() == Some(expected)).await;
+        // The call keeps the shard awake. A leader that has handed over lately tries again only while it is awake.
+        until(async || copy.ready().await == Ok(expected)).await;
     }
 }
