@@ -24,6 +24,7 @@ const STUCK_AFTER: Duration = Duration::from_mins(10);
 
 /// The result of one check.
 #[derive(Default)]
+#[cfg_attr(not(feature = "monitoring"), allow(dead_code))]
 pub(crate) struct Findings {
     pub(crate) troubles: Vec<(ShardId, Trouble)>,
     copies: usize,
