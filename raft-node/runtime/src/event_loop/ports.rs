@@ -5,7 +5,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc;
 
 use raft_core::driver::{Ports, RequestError};
-use raft_core::{Envelope, Event, Fetch, Instant, LogId, LogIndex, SendSnapshot, SnapshotId, Term, Write, WriteSeq};
+use raft_core::{
+    Envelope, Event, Fetch, GroupId, Instant, LogId, LogIndex, SendSnapshot, SnapshotId, Term, Write, WriteSeq,
+};
 use raft_net::Transport;
 
 use super::activity::Activity;
@@ -190,9 +192,14 @@ impl<T: Transport> Ports for Desk<'_, T> {
                 self.own.look_at_members = Instant(0);
             }
             Event::Removed { index } => {
-                // A later entry may add it again. A node that was away gets both entries, one after the other.
-                tracing::warn!(%group, %index, "this node has been removed from the cluster; it can be stopped, \
-                    unless the list of members shows that it was added again");
+                if group == GroupId::FIRST {
+                    // A later entry may add it again. A node that was away gets both entries, one after the other.
+                    tracing::warn!(%group, %index, "this node has been removed from the cluster; it can be stopped, \
+                        unless the list of members shows that it was added again");
+                } else {
+                    // The node's other groups still need it.
+                    tracing::info!(%group, %index, "this node has been removed from the group");
+                }
                 self.own.removed = Some(*index);
                 self.own.look_at_members = Instant(0);
                 self.node.roster.removed(group, *index);
