@@ -38,7 +38,8 @@ pub(crate) struct Args {
     cycles: Option<u64>,
     /// Instead: one measurement, of pause, fsync-error, fsync-stall or full-disk; or etcd-members, in which nodes that are
     /// started as etcd are added and removed through its API, under faults; or operator, in which an operator empties,
-    /// restores and forces such nodes; or tcp, in which only TCP passes, and its connections are cut or hang
+    /// restores and forces such nodes; or tcp, in which only TCP passes, and its connections are cut or hang; or shards, in
+    /// which five nodes with 30 shards move copies, and are drained, killed, wiped and cut off
     #[arg(long)]
     scenario: Option<String>,
     /// For `--scenario power-cuts`, in which nodes lose what they have not synced (needs root and xfsprogs): only on ext4, or xfs

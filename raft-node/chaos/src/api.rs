@@ -1,4 +1,4 @@
-//! The ways in which clients reach the keys: the native protocol, the etcd API, and the protocol of the `DiskApp`.
+//! The ways in which clients reach the keys: the native protocol, the etcd API, and the calls of the `DiskApp`.
 
 use std::error::Error as _;
 use std::net::SocketAddr;
@@ -19,7 +19,8 @@ use tonic::metadata::MetadataValue;
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Request, Response, Status};
 
-use crate::power::disk_app;
+use crate::disk_app::{self, Calls as _};
+use crate::shards;
 
 /// The wait after a call that has failed. It doubles, so that new connections do not starve an election on a slow machine.
 const FIRST_PAUSE: Duration = Duration::from_millis(20);
@@ -176,6 +177,7 @@ pub(crate) enum Api {
     Native(Client),
     Etcd(Box<Connection>),
     DiskApp(Box<disk_app::Connection>),
+    Shards(Box<shards::Connection>),
 }
 
 impl Api {
@@ -183,6 +185,7 @@ impl Api {
         match self {
             Api::Native(client) => Ok(client.put(key.as_bytes(), value).await?),
             Api::DiskApp(connection) => connection.put(key, value).await,
+            Api::Shards(connection) => connection.put(key, value).await,
             Api::Etcd(connection) => Ok(connection.put(put_request(key, value)).await?.cast_unsigned()),
         }
     }
@@ -191,6 +194,7 @@ impl Api {
         match self {
             Api::Native(client) => Ok(client.get(key.as_bytes(), Consistency::Linearizable).await?),
             Api::DiskApp(connection) => connection.get(key).await,
+            Api::Shards(connection) => connection.get(key).await,
             Api::Etcd(connection) => {
                 let versioned = |kv: KeyValue| Versioned { revision: kv.mod_revision.cast_unsigned(), value: kv.value };
                 Ok(connection.get(key).await?.map(versioned))
@@ -203,6 +207,7 @@ impl Api {
         let connection = match self {
             Api::Native(client) => return Ok(client.cas(key.as_bytes(), expected, value).await?),
             Api::DiskApp(connection) => return connection.cas(key, expected, value).await,
+            Api::Shards(connection) => return connection.cas(key, expected, value).await,
             Api::Etcd(connection) => connection,
         };
         let compare = Compare {
@@ -225,6 +230,7 @@ impl Api {
         match self {
             Api::Native(client) => Ok(client.delete(key.as_bytes()).await?),
             Api::DiskApp(connection) => connection.delete(key).await,
+            Api::Shards(connection) => connection.delete(key).await,
             Api::Etcd(connection) => {
                 let delete = DeleteRangeRequest { key: key.to_owned().into(), ..DeleteRangeRequest::default() };
                 let send = |channel, delete| async { KvClient::new(channel).delete_range(delete).await };

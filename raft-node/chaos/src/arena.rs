@@ -223,7 +223,7 @@ impl Arena {
             Err(error) => self.notes.violations.push(format!("at the end: {error:#}")),
         }
         let all = (1..=self.options.nodes + u64::from(self.options.spare)).map(NodeId);
-        self.notes.violations.extend(panics(&self.cluster, all));
+        self.notes.violations.extend(panics(all, |id| self.cluster.log(id)));
         let findings = history.check();
         self.notes.violations.extend(findings.violations.iter().cloned());
         if !self.notes.violations.is_empty()
@@ -408,7 +408,7 @@ fn on_each(
 
 /// Saves into `dir`, beside the logs, what would be lost otherwise: the histories with violations, and what is on the
 /// small disk.
-fn save_evidence(
+pub(crate) fn save_evidence(
     dir: &Path,
     small: Option<&(NodeId, SmallDisk)>,
     history: &History,
@@ -426,10 +426,10 @@ fn save_evidence(
 }
 
 /// Panics in the logs of the nodes.
-fn panics(cluster: &Cluster, ids: impl Iterator<Item = NodeId>) -> Vec<String> {
+pub(crate) fn panics(ids: impl Iterator<Item = NodeId>, log_of: impl Fn(NodeId) -> Result<String>) -> Vec<String> {
     let mut found = Vec::new();
     for id in ids {
-        match cluster.log(id) {
+        match log_of(id) {
             Ok(log) => {
                 let lines = log.lines().filter(|line| line.contains("panicked at") || line.contains("stack backtrace"));
                 found.extend(lines.map(|line| format!("node {id}: {line}")));

@@ -19,8 +19,6 @@ use tokio::task::JoinSet;
 use crate::api::{Api, Connection, Failure};
 use crate::history::{Did, History, Ledger, Record, Seen, Tallies};
 
-/// Keys that are in use at the same time.
-const SLOTS: usize = 5;
 /// Operations after which a slot goes on with another key: the time to check a history grows faster than its length.
 const OPERATIONS_PER_KEY: u64 = 1200;
 /// An operation of unknown outcome counts as this many, because it makes the check take longer still.
@@ -36,6 +34,8 @@ pub(crate) const TALLY: &str = "tally/";
 pub(crate) struct Shape {
     /// Clients, each with one operation at a time.
     pub(crate) clients: u64,
+    /// Keys that are in use at the same time.
+    pub(crate) slots: usize,
     /// Longest wait of a client between two operations.
     pub(crate) think: Duration,
     /// How long a client waits for an operation.
@@ -50,6 +50,7 @@ impl Default for Shape {
     fn default() -> Self {
         Shape {
             clients: 6,
+            slots: 5,
             think: Duration::from_millis(10),
             timeout: Duration::from_secs(2),
             patience: Duration::from_secs(30),
@@ -111,7 +112,7 @@ struct Shared {
     seed: u64,
     shape: Shape,
     stop: AtomicBool,
-    slots: [AtomicU64; SLOTS],
+    slots: Vec<AtomicU64>,
     /// When a write was acknowledged last, in nanoseconds since the origin.
     last_write: AtomicU64,
     /// Longest time between two acknowledged writes, and when it began.
@@ -141,7 +142,7 @@ impl Load {
             seed,
             shape,
             stop: AtomicBool::new(false),
-            slots: Default::default(),
+            slots: (0..shape.slots).map(|_| AtomicU64::new(0)).collect(),
             last_write: AtomicU64::new(nanos(origin)),
             longest_gap: Mutex::default(),
             samples: Mutex::default(),
@@ -225,7 +226,12 @@ fn key_of(slot: usize, count: u64) -> String {
     format!("key-{slot}-{}", count / OPERATIONS_PER_KEY)
 }
 
-fn nanos(origin: Instant) -> u64 {
+/// The slot of a key that is in the history.
+pub(crate) fn slot_of(key: &str) -> Option<usize> {
+    key.strip_prefix("key-")?.split_once('-')?.0.parse().ok()
+}
+
+pub(crate) fn nanos(origin: Instant) -> u64 {
     u64::try_from(origin.elapsed().as_nanos()).unwrap_or(u64::MAX)
 }
 
@@ -274,7 +280,7 @@ struct Worker {
     /// Values written so far.
     count: u64,
     /// What this client saw last in each slot, with its key: compare-and-swap begins there.
-    seen: [(String, Option<Seen>); SLOTS],
+    seen: Vec<(String, Option<Seen>)>,
     told: Told,
 }
 
@@ -282,7 +288,8 @@ impl Worker {
     fn new(number: u64, sessions: bool, client: Api, shared: Arc<Shared>) -> Worker {
         let dice = Dice::new(shared.seed, 100 + number);
         let counter = sessions.then(|| Counter::new(number, 0));
-        Worker { number, client, shared, dice, counter, count: 0, seen: Default::default(), told: Told::default() }
+        let seen = vec![Default::default(); shared.shape.slots];
+        Worker { number, client, shared, dice, counter, count: 0, seen, told: Told::default() }
     }
 
     async fn run(mut self) -> Told {
@@ -309,14 +316,14 @@ impl Worker {
                 client.close().await;
             }
             Api::Etcd(_) => self.told.through_etcd = self.told.outcomes.ok,
-            Api::DiskApp(_) => {}
+            Api::DiskApp(_) | Api::Shards(_) => {}
         }
         self.told
     }
 
     /// A slot and the key that is in use there now.
     fn key(&mut self) -> (usize, String) {
-        let slot = self.dice.pick(SLOTS);
+        let slot = self.dice.pick(self.shared.shape.slots);
         let count = self.shared.slots[slot].fetch_add(1, Ordering::Relaxed);
         let key = key_of(slot, count);
         if self.seen[slot].0 != key {

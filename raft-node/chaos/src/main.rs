@@ -26,6 +26,8 @@ mod deeds;
 #[cfg(unix)]
 mod disk;
 #[cfg(unix)]
+mod disk_app;
+#[cfg(unix)]
 mod drop_in;
 #[cfg(unix)]
 mod etcd;
@@ -35,6 +37,8 @@ mod full_disks;
 mod history;
 #[cfg(unix)]
 mod journal;
+#[cfg(unix)]
+mod lines;
 #[cfg(unix)]
 mod monitor;
 #[cfg(unix)]
@@ -55,6 +59,8 @@ mod report;
 mod scenarios;
 #[cfg(unix)]
 mod schedule;
+#[cfg(unix)]
+mod shards;
 #[cfg(unix)]
 mod tcp;
 

@@ -16,7 +16,7 @@ use crate::journal::{self, Journal};
 use crate::report::{Aim, Report};
 use crate::scenarios::{self, Scenario};
 use crate::schedule::Schedule;
-use crate::{disk, drop_in, full_disks, nemesis, operator, power};
+use crate::{disk, disk_app, drop_in, full_disks, nemesis, operator, power, shards};
 
 /// Injects faults into a cluster of real processes, and checks that it keeps its guarantees.
 #[derive(Debug, Parser)]
@@ -59,6 +59,9 @@ struct Args {
     keep: bool,
     #[command(flatten)]
     power: power::Flags,
+    /// Instead of everything else: be a node of the scenario `shards`, with these settings
+    #[arg(long, hide = true)]
+    shards_node: Option<String>,
 }
 
 /// The program.
@@ -69,7 +72,9 @@ pub(crate) fn main() -> ExitCode {
         return ExitCode::SUCCESS;
     }
     let outcome = if let Some(settings) = &args.power.disk_app_node {
-        power::disk_app::serve(settings).map(|()| true)
+        disk_app::serve(settings).map(|()| true)
+    } else if let Some(settings) = &args.shards_node {
+        shards::serve(settings).map(|()| true)
     } else {
         disk::enter_namespace();
         run(&args)
@@ -230,6 +235,16 @@ async fn torment(args: &Args, seed: u64, dir: &Path) -> Result<Report> {
             election_timeout_ms: args.election_timeout,
         };
         return power::run(dir, options, journal).await;
+    }
+    if args.scenario == Some(Scenario::Shards) {
+        let options = shards::Options {
+            seed,
+            length: args.length(),
+            program,
+            log_level: args.log_level.clone(),
+            election_timeout_ms: args.election_timeout,
+        };
+        return shards::run(dir, options, journal).await;
     }
     let aim = match (args.cycles, args.scenario) {
         (Some(count), _) => Aim::Cycles(count),

@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use crate::clients::{Outcomes, Sample};
 use crate::deeds::{ADDED, LEADER_REMOVED, LOST_DISK, NEW_VOTER, REMOVED, TRANSFER};
-use crate::etcd;
 use crate::journal::human;
 use crate::proxy::Totals;
+use crate::{etcd, shards};
 
 /// Shortest time without any acknowledged write that counts as "without service".
 const NOTICEABLE: Duration = Duration::from_millis(500);
@@ -32,6 +32,8 @@ pub(crate) enum Aim {
     Members,
     /// An operator makes mistakes. There are many clusters, and so there is no single history.
     Operator,
+    /// Copies of shards move. Only what clients and the map see is known.
+    Shards,
 }
 
 /// A figure that is lower than it has to be for the run to prove anything.
@@ -104,7 +106,7 @@ impl Report {
 
     /// What there was too little of.
     fn lacks(&self) -> Vec<Lack> {
-        let sum = |counts: &BTreeMap<String, u64>, of: &[&str]| {
+        let sum = |counts: &BTreeMap<String, u64>, of: &[&str]| -> u64 {
             counts
                 .iter()
                 .filter(|(kind, _)| of.iter().any(|prefix| kind.starts_with(prefix)))
@@ -115,6 +117,7 @@ impl Report {
         let mut least: Vec<(&str, u64, u64)> = match self.aim {
             Aim::Measurement | Aim::PowerCuts | Aim::Operator => vec![],
             Aim::Members => vec![("removals", deeds(&[REMOVED]), 2), ("new members", deeds(&[ADDED]), 2)],
+            Aim::Shards => shards::REQUIRED.map(|kind| (kind, faults(&[kind]) + deeds(&[kind]), 1)).into(),
             Aim::Cycles(count) => vec![("kills", faults(&["kill -9"]), count), ("increments", self.increments, 1)],
             Aim::Schedule(length) => {
                 // All minimums are for two minutes, and grow with the length.
@@ -160,7 +163,7 @@ impl fmt::Display for Report {
         let Outcomes { ok, failed, unknown } = self.operations;
         let seconds = |s: f64| human(Duration::try_from_secs_f64(s).unwrap_or_default());
         let millis = |ms: Option<u64>| ms.map_or("never".to_owned(), |ms| human(Duration::from_millis(ms)));
-        let has_insight = !matches!(self.aim, Aim::Members | Aim::PowerCuts);
+        let has_insight = !matches!(self.aim, Aim::Members | Aim::PowerCuts | Aim::Shards);
         writeln!(f, "seed {}, {} nodes, {}", self.seed, self.nodes, seconds(self.seconds))?;
         writeln!(f, "  operations       {ok} ok, {failed} failed (nothing done), {unknown} unknown")?;
         writeln!(f, "  faults           {}", list(&self.faults))?;
@@ -215,6 +218,9 @@ impl fmt::Display for Report {
         if let Some(etcd) = &self.etcd {
             let counts = etcd.named().map(|(what, count)| format!("{count} {what}"));
             writeln!(f, "  etcd API         {} operations, {}", etcd.operations, counts.join(", "))?;
+        }
+        if self.aim == Aim::Shards {
+            return self.conclude(f);
         }
         writeln!(
             f,
@@ -315,6 +321,20 @@ mod tests {
             agreement_ms: Some(1),
             figures: vec![],
             violations: vec![],
+        }
+    }
+
+    #[test]
+    fn a_run_of_shards_fails_if_any_kind_of_move_or_fault_was_missing_or_nothing_was_acknowledged() {
+        let without = |missing: &str| {
+            let kinds = shards::REQUIRED.into_iter().filter(|kind| *kind != missing);
+            let deeds = kinds.map(|kind| (kind.to_owned(), 1)).collect();
+            Report { aim: Aim::Shards, faults: BTreeMap::new(), deeds, ..report(1) }
+        };
+        assert!(without("nothing").is_good());
+        assert!(!Report { operations: Outcomes::default(), ..without("nothing") }.is_good());
+        for kind in shards::REQUIRED {
+            assert!(!without(kind).is_good(), "{kind}");
         }
     }
 

@@ -51,13 +51,20 @@ pub(crate) enum Scenario {
     Operator,
     /// Only TCP passes between the nodes, and its connections are cut or hang
     Tcp,
+    /// Five nodes with 30 shards move copies, and are drained, killed, wiped and cut off
+    Shards,
 }
 
 impl Scenario {
     /// Carries it out. Only `tcp` goes on for a given `length`.
     pub(crate) async fn run(self, arena: &mut Arena, length: Duration) -> Result<()> {
         let needs = match self {
-            Scenario::Pause | Scenario::PowerCuts | Scenario::EtcdMembers | Scenario::Operator | Scenario::Tcp => None,
+            Scenario::Pause
+            | Scenario::PowerCuts
+            | Scenario::EtcdMembers
+            | Scenario::Operator
+            | Scenario::Tcp
+            | Scenario::Shards => None,
             Scenario::FsyncError => Some("fsync error"),
             Scenario::FsyncStall => Some("fsync delay"),
             Scenario::FullDisk | Scenario::AllDisksFull => Some("full disk"),
@@ -73,7 +80,7 @@ impl Scenario {
             Scenario::FullDisk => full_disk(arena).await,
             Scenario::Tcp => crate::tcp::run(arena, length).await,
             Scenario::AllDisksFull => crate::full_disks::run(arena).await,
-            Scenario::PowerCuts | Scenario::EtcdMembers | Scenario::Operator => {
+            Scenario::PowerCuts | Scenario::EtcdMembers | Scenario::Operator | Scenario::Shards => {
                 bail!("this scenario starts nodes of its own")
             }
         }

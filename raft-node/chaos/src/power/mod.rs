@@ -7,7 +7,6 @@
 
 mod commands;
 mod disk;
-pub(crate) mod disk_app;
 mod nodes;
 mod own_mount;
 mod relocation;

@@ -17,10 +17,11 @@ use xtask_cluster::{Cluster, Signal, free_tcp_address};
 
 use super::disk::Disk;
 use super::tools::{self, FileSystem};
-use super::{Options, Store, disk_app};
+use super::{Options, Store};
 use crate::api::{Api, Failure};
 use crate::arena::RECOVERY_WITHIN;
 use crate::clients::{Load, Shape};
+use crate::disk_app;
 
 /// How long a node may take to tell its status, and the wait before it is asked again.
 const STATUS_WITHIN: Duration = Duration::from_millis(500);

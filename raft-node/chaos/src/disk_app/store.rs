@@ -9,7 +9,7 @@ use std::io::{Read, Write as _};
 use std::path::Path;
 
 use raft_net::durable;
-use raft_node::{AppError, DiskApp, LogIndex, Record, SnapshotWriter};
+use raft_node::{AppError, DiskApp, LogIndex, Queries, Record, SnapshotWriter};
 use serde::{Deserialize, Serialize};
 
 use super::{Command, Item, Items, Reply};
@@ -22,9 +22,9 @@ enum Change {
     Record(Record),
 }
 
-pub(super) struct Store {
+pub(crate) struct Store {
     file: File,
-    pub(super) items: Items,
+    pub(crate) items: Items,
     records: BTreeMap<u32, Vec<u8>>,
     /// The changes of the open transaction. They are made in memory already.
     uncommitted: Vec<Change>,
@@ -32,7 +32,7 @@ pub(super) struct Store {
 
 impl Store {
     /// Replays the file up to the first line that a power cut has torn, and cuts the rest off.
-    pub(super) fn open(dir: &Path) -> Result<Store, AppError> {
+    pub(crate) fn open(dir: &Path) -> Result<Store, AppError> {
         let path = dir.join("transactions");
         let mut file = File::options().read(true).append(true).create(true).open(&path)?;
         durable::sync_name(&path)?;
@@ -89,6 +89,11 @@ impl DiskApp for Store {
                 self.make(Change::Delete(key));
                 Reply::Deleted { existed }
             }
+            Command::Counted { counter, command } => {
+                let count: u64 = self.items.get(&counter).map_or(Ok(0), |item| item.value.parse())?;
+                self.put(counter, (count + 1).to_string(), index.0);
+                self.apply(index, *command)?
+            }
         })
     }
 
@@ -124,6 +129,16 @@ impl DiskApp for Store {
     }
 }
 
+/// A query names a key.
+impl Queries for Store {
+    type Query = String;
+    type Answer = Reply;
+
+    fn query(&self, key: String) -> Reply {
+        Reply::Found(self.items.get(&key).cloned())
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -134,6 +149,18 @@ mod tests {
         let swap = |key: &str| Command::Swap { key: key.into(), expected: 0, value: "2".into() };
         let commands = [put("a"), swap("a"), swap("b"), Command::Delete { key: "a".into() }, put("c")];
         raft_node::testing::check_disk_app(Store::open, &commands);
+    }
+
+    #[test]
+    fn a_counted_command_counts_each_time_that_it_is_applied() {
+        let dir = tempfile::tempdir().unwrap();
+        let mut store = Store::open(dir.path()).unwrap();
+        let command = Box::new(Command::Put { key: "a".into(), value: "x".into() });
+        let counted = Command::Counted { counter: "n".into(), command };
+        for index in [1, 2] {
+            store.apply(LogIndex(index), counted.clone()).unwrap();
+        }
+        assert_eq!([&store.items["a"].value, &store.items["n"].value], ["x", "2"]);
     }
 
     #[test]
