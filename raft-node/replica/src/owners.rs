@@ -21,7 +21,8 @@ const CLAIM: &[u8] = b"\xf5ao1";
 pub(super) const FIRST_OWNER: u64 = 1 << 63;
 
 /// A client may open so many sessions at once, and then one in each [`OPENS_EVERY`]. That makes 8000 in the 30 s for which
-/// a command is retried by default. The state machine keeps 10 000, so one client cannot push out a session in use.
+/// a command is retried by default. The state machine keeps 10 000, so a client that only opens sessions pushes out none
+/// that is in use.
 const OPENS_AT_ONCE: u32 = 2000;
 const OPENS_EVERY: Duration = Duration::from_millis(5);
 /// Most sessions whose owners are cached. The state machine keeps half as many sessions.
