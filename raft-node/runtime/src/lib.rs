@@ -64,7 +64,7 @@ pub use base::raise::Raise;
 #[doc(hidden)]
 pub use base::view::View;
 #[doc(hidden)]
-pub use base::{audit, request_log};
+pub use base::{audit, recovery_mark, request_log};
 #[doc(hidden)]
 pub use node::backup::{NewBackup, open_backup, open_newest_snapshot, read_state, write_backup, write_state};
 #[doc(hidden)]

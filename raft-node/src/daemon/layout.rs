@@ -13,8 +13,6 @@ use raft_node_runtime::layout::{LOST_AND_FOUND, REPLICA_UNFINISHED, STATE};
 pub(crate) const MEMBER: &str = raft_node_runtime::layout::MEMBER;
 /// Says that the first start of a founder in place of etcd has not stored the initial voters yet.
 pub(crate) const FIRST_START: &str = "FIRST_START";
-/// Says that a recovery may not have raised the revision yet.
-pub(crate) const RECOVERING: &str = "RECOVERING";
 /// The id and the cluster of a node that is started in place of etcd.
 pub(crate) const IDENTITY: &str = "identity";
 /// The same while it is written.
@@ -34,7 +32,7 @@ pub(crate) const PEER_SCHEMES_UNFINISHED: &str = "peer-schemes.tmp";
 
 /// The program's files, beside those of every node.
 pub(crate) const LAYOUT: Layout = Layout {
-    state: &[FIRST_START, RECOVERING],
+    state: &[FIRST_START],
     kept: &[
         IDENTITY,
         IDENTITY_UNFINISHED,

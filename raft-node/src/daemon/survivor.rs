@@ -4,17 +4,14 @@
 //! not committed. Without history a revision is an index, so the store and the log then skip to a higher index. The
 //! file `RECOVERING` spans all steps: a start that finds it raises the revision before the node serves.
 
-use std::path::Path;
-use std::{fs, io};
-
 use anyhow::{Context as _, Result};
 use bytes::Bytes;
-use raft_net::durable;
 use raft_node::config::NodeConfig;
 use raft_node::{Replies, StateMachine as _, Survivor};
 use raft_node_runtime::Raise;
+use raft_node_runtime::recovery_mark::{is_marked, mark, unmark};
 
-use super::{layout, stopped};
+use super::stopped;
 
 /// The context of an error after which a recovery may or may not have taken effect.
 const UNKNOWN: &str = "it is not known whether that was written: look again";
@@ -49,7 +46,7 @@ pub(crate) fn recover(survivor: Survivor, config: &NodeConfig, commands: &[Bytes
 
 /// Whether a recovery was interrupted, perhaps before it had raised the revision.
 pub(crate) fn is_interrupted(config: &NodeConfig) -> bool {
-    config.data_dir.join(layout::RECOVERING).exists()
+    is_marked(&config.data_dir)
 }
 
 /// Finishes a recovery that was interrupted after it had made the node the only voter.
@@ -66,18 +63,4 @@ pub(super) fn finish_interrupted(config: &NodeConfig) -> Result<()> {
     let revision = recover(survivor, config, &[], Raise::as_of_now())?;
     tracing::warn!(revision, "a recovery was interrupted, and is finished now");
     Ok(())
-}
-
-fn mark(dir: &Path) -> io::Result<()> {
-    let file = dir.join(layout::RECOVERING);
-    fs::write(&file, "A recovery is under way. The next start finishes it, and deletes this file.\n")?;
-    durable::sync(&file)
-}
-
-fn unmark(dir: &Path) -> io::Result<()> {
-    let file = dir.join(layout::RECOVERING);
-    match fs::remove_file(&file) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-        removed => removed.and_then(|()| durable::sync_name(&file)),
-    }
 }

@@ -5,14 +5,14 @@
 pub(crate) mod bank;
 
 use std::fs;
-use std::io::Read;
+use std::io::{self, Read};
 use std::panic::catch_unwind;
 use std::path::Path;
 
 use bank::{Bank, Outcome, Transfer};
 use raft_node::testing::{TestCluster, check_disk_app};
 use raft_node::{AppError, DiskApp, LogIndex, NodeId, OnDisk, Record, Replica, SnapshotPolicy, SnapshotWriter};
-use raft_node::{BackgroundChecksum, ConcurrentReads as _, ReplicaBuilder, ReplicaError};
+use raft_node::{BackgroundChecksum, ConcurrentReads as _, ReplicaBuilder, ReplicaError, StartError};
 use tokio::task::JoinSet;
 
 use crate::replica::Site;
@@ -258,6 +258,43 @@ async fn fences_and_indexes_rise_across_two_restores_of_one_backup_and_two_recov
     assert!(fences.is_sorted_by(|earlier, later| earlier < later), "{fences:?}");
 }
 
+#[tokio::test]
+async fn a_node_whose_recovery_is_not_finished_does_not_start_and_loses_nothing() {
+    let site = Site::new(2);
+    let place = |id| site.place(builder(), id, &[1, 2]);
+    let dir = site.dir.path().join("1");
+    let (one, two) = (place(1).start().await.unwrap(), place(2).start().await.unwrap());
+    let (known, _) = one.submit_with_index(deposit(1, 5)).await.unwrap();
+    one.shutdown().await.unwrap();
+    two.shutdown().await.unwrap();
+
+    // A crash before the recovery's write leaves the node a member.
+    fs::write(dir.join("RECOVERING"), "").unwrap();
+    place(1).start().await.unwrap().shutdown().await.unwrap();
+    assert!(!dir.join("RECOVERING").exists());
+
+    let open = |dir: &Path| Ok(Faulty { bank: Bank::open(dir)?, fault: Fault::FillsTheDisk, in_memory: [].into() });
+    let survivor = site.place(Replica::on_disk(open), 1, &[1, 2]).force(true).survivor_async().await.unwrap();
+    let error = survivor.recover_async().await.unwrap_err().to_string();
+    assert!(error.contains("the disk is full") && error.contains("repeat the recovery"), "{error}");
+    assert_eq!(fs::read_dir(dir.join("snapshots")).unwrap().count(), 0);
+    for is_last_step_undone in [true, false] {
+        let error = place(1).start().await.unwrap_err();
+        assert!(matches!(error, StartError::RecoveryUnfinished) && !error.is_damage(), "{error}");
+        place(1).force(true).survivor_async().await.unwrap().recover_async().await.unwrap();
+        if is_last_step_undone {
+            fs::write(dir.join("RECOVERING"), "").unwrap();
+        }
+    }
+
+    let one = place(1).start().await.unwrap();
+    assert_eq!(balance(&one, 1).await, 5);
+    let lost = LogIndex(known.0 + 100);
+    assert!(one.submit_with_index(deposit(1, 1)).await.unwrap().0 > lost);
+    assert!(matches!(one.changes_after(lost).next().await, Err(ReplicaError::Missed { .. })));
+    one.shutdown().await.unwrap();
+}
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Fault {
     StoresNoRecords,
@@ -265,6 +302,7 @@ enum Fault {
     StoresOnlyTheFirstRecord,
     RestoresOnTop,
     FixesItsViewTooLate,
+    FillsTheDisk,
 }
 
 struct Faulty {
@@ -290,7 +328,7 @@ impl DiskApp for Faulty {
         self.bank.commit(match self.fault {
             Fault::StoresNoRecords | Fault::KeepsRecordsInMemory => &[],
             Fault::StoresOnlyTheFirstRecord => &records[..1],
-            Fault::RestoresOnTop | Fault::FixesItsViewTooLate => records,
+            Fault::RestoresOnTop | Fault::FixesItsViewTooLate | Fault::FillsTheDisk => records,
         })
     }
 
@@ -306,6 +344,12 @@ impl DiskApp for Faulty {
     }
 
     fn snapshot(&self) -> Result<SnapshotWriter, AppError> {
+        if self.fault == Fault::FillsTheDisk {
+            return Ok(Box::new(|out| {
+                out.write_all(&vec![0; 4 << 20])?;
+                Err(io::Error::new(io::ErrorKind::StorageFull, "the disk is full").into())
+            }));
+        }
         self.bank.snapshot()
     }
 

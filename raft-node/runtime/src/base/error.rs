@@ -89,6 +89,15 @@ pub enum StartError {
     /// A recovery or a restore is refused, because of what another node has answered.
     #[error(transparent)]
     Conflict(#[from] Conflict),
+    /// The recovery of a `Replica` has failed after it had made the node the only voter, for lack of space, say.
+    #[error(
+        "the node is the only voter now, but its recovery is not finished: {0}. The node has all its data: remove the \
+         cause, and repeat the recovery"
+    )]
+    RecoveryFailed(Box<StartError>),
+    /// A recovery has failed or was interrupted, so new entries could get the indexes of lost ones.
+    #[error("the recovery of this node is not finished: repeat the recovery, and then start the node")]
+    RecoveryUnfinished,
     /// Clients were to be served with a transport of the user's: they are accepted by the built-in transport only.
     #[error("with another transport the node has no clients to serve: run the client service with its handle")]
     NoClients,

@@ -22,6 +22,8 @@ pub const DIGEST: &str = "digest";
 pub const STALE: &str = "STALE";
 /// The operator's request for a new cluster.
 pub const NEW_CLUSTER: &str = "NEW_CLUSTER";
+/// Says that a recovery may not have raised the log's index yet.
+pub const RECOVERING: &str = "RECOVERING";
 /// The record of [damage](crate::Damage).
 pub const DAMAGED: &str = "DAMAGED";
 /// The record of a [divergence](crate::Divergence).
@@ -44,7 +46,7 @@ enum Kind {
 }
 
 /// The names that any node may have, in the order in which a repair sets it aside.
-const TABLE: [(&str, Kind); 20] = [
+const TABLE: [(&str, Kind); 21] = [
     (LOG, Kind::Folder),
     (KV, Kind::Folder),
     (STATE, Kind::Folder),
@@ -56,6 +58,7 @@ const TABLE: [(&str, Kind); 20] = [
     (DIGEST, Kind::File),
     (STALE, Kind::File),
     (NEW_CLUSTER, Kind::File),
+    (RECOVERING, Kind::File),
     (DAMAGED, Kind::File),
     (DIVERGED, Kind::Kept),
     (REPLICA, Kind::Kept),

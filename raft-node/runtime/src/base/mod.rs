@@ -18,6 +18,7 @@ pub(crate) mod liveness;
 pub(crate) mod metrics;
 pub(crate) mod pipe;
 pub(crate) mod raise;
+pub mod recovery_mark;
 pub(crate) mod reply;
 pub(crate) mod request;
 pub mod request_log;

@@ -31,6 +31,7 @@ use crate::base::error::{GroupError, SnapshotFileError, StartError};
 use crate::base::layout;
 use crate::base::liveness::Presence;
 use crate::base::metrics::{Metrics, SnapshotMetrics};
+use crate::base::recovery_mark;
 use crate::base::request::{Life, Stopped};
 use crate::base::state::RaftState;
 use crate::base::timings::{Probe, Pulse};
@@ -223,6 +224,7 @@ pub(crate) fn open<M: StateMachine>(
         warn_of_unreachable(tools.id, life.group, &pinned, &addresses);
     }
     let founders = member::founders(&pinned, &addresses);
+    check_recovery(tools, life.group, &log, &founders)?;
     let directory = open_settled(tools, life.group, &log)?;
     let wanted = Wanted::at_start(tools.id, &log, &founders);
     let restored = restore(&mut machine, &log, directory.as_deref(), wanted, &tools.call_off)?;
@@ -326,6 +328,24 @@ fn tidy(directory: Option<&Directory>, log: &RecoveredLog, applied: LogIndex) {
         directory.has_applied(applied);
         directory.tidy();
     }
+}
+
+/// The membership at the end of the log, committed or not.
+fn last_membership<'a>(log: &'a RecoveredLog, founders: &'a Membership) -> &'a Membership {
+    let changed = log.changes.last().map(|(_, membership)| membership);
+    changed.or(log.membership.as_ref()).unwrap_or(founders)
+}
+
+/// Refuses a home group that a recovery has made the only member, perhaps without raising the log's index.
+fn check_recovery(tools: &Tools, group: GroupId, log: &RecoveredLog, founders: &Membership) -> Result<(), StartError> {
+    let is_marked = |dir: &&Path| group == GroupId::FIRST && recovery_mark::is_marked(dir);
+    let Some(dir) = tools.data_dir.as_deref().filter(is_marked) else { return Ok(()) };
+    let membership = last_membership(log, founders);
+    if membership.voters() == [tools.id] && !membership.is_joint() && membership.learners().is_empty() {
+        return Err(StartError::RecoveryUnfinished);
+    }
+    tracing::warn!("a recovery was interrupted before it took effect, so this node is a member as before");
+    recovery_mark::unmark(dir).map_err(|error| StartError::data_dir(dir, error))
 }
 
 /// Refuses a machine that has kept its state when its group was vacated. The core would take that for a lost log.
@@ -509,8 +529,7 @@ impl Wanted {
     /// The only voter has no leader. A snapshot beyond its log is its own, left when an older copy was put over its
     /// files. If the node went on without that snapshot, it would later send it to new members.
     fn at_start(id: NodeId, log: &RecoveredLog, founders: &Membership) -> Self {
-        let changed = log.changes.last().map(|(_, membership)| membership);
-        let membership = changed.or(log.membership.as_ref()).unwrap_or(founders);
+        let membership = last_membership(log, founders);
         let is_alone = membership.voters() == [id] && !membership.is_joint() && log.last_index > LogIndex::ZERO;
         if is_alone { Wanted::AllThereIs } else { Wanted::WhatItNeeds }
     }

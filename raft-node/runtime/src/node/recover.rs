@@ -23,6 +23,7 @@ use super::survey::Surveyor;
 use crate::base::cancel::CallOff;
 use crate::base::error::StartError;
 use crate::base::raise::{self, Raise};
+use crate::base::recovery_mark;
 use crate::event_loop::open::{self, Wanted};
 use crate::founding::record::Record;
 use crate::founding::rules::{self, Log};
@@ -108,7 +109,7 @@ impl Survivor {
         self
     }
 
-    /// Has [`recover`](Self::recover) call `finish` after its write.
+    /// Has [`recover`](Self::recover) call `finish` after its write. The node does not start until `finish` has succeeded.
     fn finished_by(mut self, finish: impl FnOnce(Alone) -> Result<(), StartError> + Send + 'static) -> Self {
         self.finish = Some(Finish(Mutex::new(Box::new(finish))));
         self
@@ -130,7 +131,7 @@ impl Survivor {
     /// # Errors
     /// [`StartError::Conflict`] if the cluster has a leader, another member has been recovered, or a node has committed
     /// entries that this one lacks: nothing was changed. After [`StartError::Storage`] it is not known whether the write has
-    /// taken effect: make another [`Survivor`], and look.
+    /// taken effect: make another [`Survivor`], and look. After [`StartError::RecoveryFailed`] repeat the recovery.
     pub fn recover(mut self) -> Result<(), StartError> {
         if let Some(surveyor) = &self.surveyor {
             surveyor.check_recovery(&self.status, self.founding.id)?;
@@ -138,10 +139,13 @@ impl Survivor {
         if let Some(Preparation(prepare)) = self.preparation.take() {
             prepare()?;
         }
-        match self.finish.take() {
-            Some(Finish(finish)) => finish.into_inner()(self.recover_with(&[])?),
-            None => Ok(self.write()?),
-        }
+        let Some(Finish(finish)) = self.finish.take() else { return Ok(self.write()?) };
+        let dir = self.data_dir.clone();
+        let unwritable = |error| StartError::data_dir(&dir, error);
+        recovery_mark::mark(&dir).map_err(unwritable)?;
+        let finished = finish.into_inner()(self.recover_with(&[])?);
+        let unmarked = finished.and_then(|()| recovery_mark::unmark(&dir).map_err(unwritable));
+        unmarked.map_err(|cause| StartError::RecoveryFailed(Box::new(cause)))
     }
 
     /// Like [`recover`](Self::recover), on a thread for blocking work. The recovery goes on if the future is dropped.
