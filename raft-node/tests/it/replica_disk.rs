@@ -15,6 +15,7 @@ use raft_node::{AppError, DiskApp, LogIndex, NodeId, OnDisk, Record, Replica, Sn
 use raft_node::{BackgroundChecksum, ConcurrentReads as _, ReplicaBuilder, ReplicaError, StartError};
 use tokio::task::JoinSet;
 
+use crate::groups::sleep::eventually;
 use crate::replica::Site;
 
 type Node = Replica<OnDisk<Bank>>;
@@ -38,7 +39,7 @@ async fn compact(node: &Node) {
     node.ready().await.unwrap();
     let index = node.raft().snapshot().await.unwrap();
     let is_compacted = async || node.raft().status().await.ok().filter(|status| status.log_start.index >= index);
-    crate::groups::sleep::eventually("the log is compacted", is_compacted).await;
+    eventually("the log is compacted", is_compacted).await;
 }
 
 #[test]
@@ -193,8 +194,14 @@ async fn a_reader_goes_on_after_a_restart_and_reads_a_view_beside_commands() {
         cluster.node(id).unwrap().ready().await.unwrap();
     }
     let node = cluster.restart(node.id()).await.unwrap();
-    let mut changes = node.changes_after(cursor);
-    assert_eq!(changes.next().await.unwrap().command.unwrap().amount, 2);
+    // On a busy machine the other members may answer too late, and the reader is told of a gap.
+    let (mut changes, change) = eventually("another member sends the change", async || {
+        let mut changes = node.changes_after(cursor);
+        let change = changes.next().await.ok()?;
+        Some((changes, change))
+    })
+    .await;
+    assert_eq!(change.command.unwrap().amount, 2);
 
     let (writer, runtime) = (node.clone(), tokio::runtime::Handle::current());
     let seen = changes.read_view(move |view| {

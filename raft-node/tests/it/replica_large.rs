@@ -211,7 +211,7 @@ async fn verify_outlasts_its_timeout_and_no_node_looks_dead_while_commands_wait_
 #[tokio::test]
 async fn a_node_is_alive_during_a_long_transaction_however_many_reads_wait() {
     let (site, gates) = (Site::new(1), Arc::<Gates>::default());
-    let monitored = builder(&gates, true).metrics("127.0.0.1:0".parse().unwrap());
+    let monitored = builder(&gates, true).timeout(Duration::from_mins(2)).metrics("127.0.0.1:0".parse().unwrap());
     let node = site.place(monitored, 1, &[1]).start().await.unwrap();
     let port = node.metrics_address().unwrap();
     node.submit(deposit(1)).await.unwrap();

@@ -117,7 +117,7 @@ async fn inject_fault(cluster: &mut TestCluster<Notes>, random: &mut StdRng, not
             cluster.leader().await.unwrap().submit(Command::Note(note)).await.unwrap();
             cluster.reconnect(leader);
         }
-        // The node is sent a snapshot, unless the leader still holds its log for it after an earlier one.
+        // The node is sent a snapshot, unless it is back before the others have compacted their logs.
         _ => {
             cluster.isolate(node);
             cluster.leader().await.unwrap().submit(Command::Note(note)).await.unwrap();

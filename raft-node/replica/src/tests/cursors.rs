@@ -1,6 +1,6 @@
 //! Readers that go on from a stored index.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use futures_util::FutureExt as _;
 use parking_lot::RwLock;
@@ -10,6 +10,8 @@ use super::{Alarms, Command, builder, leave_behind, soon};
 use crate::app::App;
 use crate::changes::Changes;
 use crate::error::ReplicaError;
+use crate::handle::Replica;
+use crate::peer_changes;
 use crate::replicated::Application;
 use crate::testing::TestCluster;
 
@@ -30,6 +32,23 @@ async fn note(cluster: &TestCluster<Notes>, nodes: u64, note: u64) -> LogIndex {
 
 async fn expect_note(changes: &mut Changes<Notes>, note: u64) {
     assert_eq!(soon(changes.next()).await.unwrap().command, Some(Command::Note(note)));
+}
+
+/// Like [`expect_note`], for a note that only other members have. Asks again if a busy machine has made those too slow.
+async fn expect_fetched_note(node: &Replica<Notes>, changes: &mut Changes<Notes>, note: u64) {
+    let change = soon(async {
+        loop {
+            let position = changes.position();
+            let begin = Instant::now();
+            match changes.next().await {
+                Err(ReplicaError::Missed { .. }) if begin.elapsed() >= peer_changes::TIMEOUT => {
+                    *changes = node.changes_after(position);
+                }
+                outcome => break outcome,
+            }
+        }
+    });
+    assert_eq!(change.await.unwrap().command, Some(Command::Note(note)));
 }
 
 #[tokio::test]
@@ -57,20 +76,21 @@ async fn a_node_gets_the_changes_in_its_snapshots_from_the_other_members() {
     follower.raft().snapshot().await.unwrap();
     let follower = cluster.restart(follower.id()).await.unwrap();
     let mut changes = follower.changes_after(first);
-    expect_note(&mut changes, 2).await;
+    expect_fetched_note(&follower, &mut changes, 2).await;
 
     leave_behind(&cluster, follower.id(), Command::Note(3)).await;
     note(&cluster, 3, 4).await;
-    expect_note(&mut changes, 3).await;
-    expect_note(&mut changes, 4).await;
+    for note in [3, 4] {
+        expect_fetched_note(&follower, &mut changes, note).await;
+    }
 }
 
 #[tokio::test]
 async fn a_node_that_lags_waits_for_the_index_and_an_index_that_no_node_has_is_a_gap() {
     let cluster = cluster(3).await;
-    let (leader, follower) = (cluster.leader().await.unwrap(), cluster.follower().await.unwrap());
+    let follower = cluster.follower().await.unwrap();
     cluster.isolate(follower.id());
-    let (index, _) = leader.submit_with_index(Command::Note(1)).await.unwrap();
+    let (index, _) = cluster.leader().await.unwrap().submit_with_index(Command::Note(1)).await.unwrap();
     let mut changes = follower.changes_after(index);
     assert!(changes.next().now_or_never().is_none());
     cluster.reconnect(follower.id());

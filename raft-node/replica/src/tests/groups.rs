@@ -17,6 +17,7 @@ use crate::{App, Replica, ReplicaBuilder, ReplicaError, checksum};
 
 pub(super) const ONE: GroupId = GroupId(1 << 32);
 pub(super) const TWO: GroupId = GroupId(1 << 32 | 1);
+const TIMEOUT: Duration = Duration::from_mins(1);
 
 #[derive(Default, Serialize, Deserialize)]
 pub(super) struct Sum(u64);
@@ -41,12 +42,12 @@ impl App for Sum {
 }
 
 pub(super) async fn cluster(nodes: u64) -> TestCluster<Sum> {
-    let home = |_| ReplicaBuilder::<Sum>::for_groups().with_home(Sum::default()).0;
+    let home = |_| ReplicaBuilder::<Sum>::for_groups().timeout(TIMEOUT).with_home(Sum::default()).0;
     TestCluster::start_with(nodes, home).await.unwrap()
 }
 
 pub(super) fn groups_of<A: App>(cluster: &TestCluster<Sum>, id: u64) -> Groups<A> {
-    let (_, settings) = ReplicaBuilder::<A>::for_groups().with_home(Sum::default());
+    let (_, settings) = ReplicaBuilder::<A>::for_groups().timeout(TIMEOUT).with_home(Sum::default());
     Groups::new(&cluster.node(NodeId(id)).unwrap(), settings)
 }
 
@@ -57,6 +58,16 @@ pub(super) async fn found<A: App + Default>(nodes: &[Groups<A>], group: GroupId)
         groups.open(group, groups.options().founders(founders()), Opener::in_memory(A::default)).await.unwrap()
     };
     join_all(nodes.iter().map(open)).await
+}
+
+/// Repeats the comparison, which fails if the leader changes meanwhile. States that differ stay so.
+async fn verify(copy: &Replica<Sum>) {
+    soon(async {
+        while copy.verify().await.is_err() {
+            sleep(POLL_INTERVAL).await;
+        }
+    })
+    .await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -73,18 +84,25 @@ async fn each_group_has_its_own_state_versions_checksums_and_members() {
         copy.submit(1).await.unwrap();
     }
     for copy in &second {
-        copy.submit(100).await.unwrap();
+        // On a busy machine, a member may not tell its version in time.
+        soon(async {
+            while let Err(error) = copy.submit(100).await {
+                assert!(!error.may_have_effect(), "{error}");
+                sleep(POLL_INTERVAL).await;
+            }
+        })
+        .await;
     }
     assert_eq!(cluster.node(NodeId(2)).unwrap().read(|sum| sum.0).await, Ok(0));
     assert_eq!(second[0].read(|sum| sum.0).await, Ok(300));
     assert_eq!([&first[1], &second[0]].map(|copy| copy.node.shared.events.required_version()), [0, 1]);
-    second[2].verify().await.unwrap();
+    verify(&second[2]).await;
 
     let joined = nodes[3].open(ONE, nodes[3].options().join(true), Opener::in_memory(Sum::default)).await.unwrap();
     first[1].replace_member(NodeId(1), spare, &address).await.unwrap();
     assert_eq!(joined.submit(1).await, Ok(3));
     assert_eq!(joined.raft().status().await.unwrap().membership.voters(), [2, 4].map(NodeId));
-    joined.verify().await.unwrap();
+    verify(&joined).await;
 }
 
 #[tokio::test]

@@ -85,9 +85,9 @@ impl<const USES_TIME: bool> BackgroundReads for Alarms<USES_TIME> {
     }
 }
 
-/// A node that keeps no entries behind its snapshots.
+/// A node that keeps no entries behind its snapshots, and holds none for a follower once it has applied another.
 fn builder<const USES_TIME: bool>() -> ReplicaBuilder<Alarms<USES_TIME>> {
-    let policy = SnapshotPolicy { keep_entries: 0, lag_bytes: 0, ..SnapshotPolicy::default() };
+    let policy = SnapshotPolicy { keep_entries: 0, lag_bytes: 0, hold_bytes: 0, ..SnapshotPolicy::default() };
     Replica::builder(Alarms::default()).snapshot_policy(policy).timeout(Duration::from_mins(1))
 }
 
@@ -128,13 +128,18 @@ async fn make_leader<A: App>(cluster: &TestCluster<A>, id: NodeId) {
 
 /// Cuts a node off while the others apply a command and compact their logs, so that it is sent a snapshot.
 async fn leave_behind<const USES_TIME: bool>(cluster: &TestCluster<Alarms<USES_TIME>>, id: NodeId, command: Command) {
+    // Now the node needs no snapshot. If the leader still holds its log for an earlier one, the command ends that hold.
+    cluster.node(id).unwrap().ready().await.unwrap();
     cluster.isolate(id);
     let others = (1..=3).map(NodeId).filter(|other| *other != id).map(|other| cluster.node(other).unwrap());
     let others: Vec<_> = others.collect();
     // A connection that is still open would deliver the command late.
-    while others.iter().any(|other| other.raft().reports().unwrap().connected_peers().contains(&id)) {
-        sleep(POLL_INTERVAL).await;
-    }
+    soon(async {
+        while others.iter().any(|other| other.raft().reports().unwrap().connected_peers().contains(&id)) {
+            sleep(POLL_INTERVAL).await;
+        }
+    })
+    .await;
     others[0].submit(command).await.unwrap();
     for other in others {
         other.ready().await.unwrap();

@@ -38,6 +38,7 @@ async fn a_command_in_progress_outlasts_the_copy_at_which_it_began() {
     let cluster = start(2).await;
     let first = node(&cluster, NodeId(1));
     let (holders, others) = create(&first, SHARD, 1).await;
+    until(async || node(&cluster, holders[0]).local(SHARD).is_some()).await;
     let copy = node(&cluster, holders[0]).local(SHARD).unwrap();
     assert_eq!(copy.submit(1).await, Ok(1));
     first.move_copy(SHARD, holders[0], others[0]).await.unwrap();
@@ -90,14 +91,15 @@ async fn a_cluster_grows_balances_spreads_its_leaders_and_shrinks() {
     first.balance().await.unwrap();
     settled(&cluster).await;
     (1..=4).for_each(|id| assert_eq!(node(&cluster, NodeId(id)).local_shards().len(), 3));
-    until(async || {
-        let placement = first.placement().await.unwrap();
-        placement.shards.iter().all(|(shard, placed)| {
-            let copy = node(&cluster, placed.wanted[0]).local(*shard);
-            copy.is_some_and(|copy| *copy.raft().leader().borrow() == Some(placed.wanted[0]))
+    for (shard, placed) in first.placement().await.unwrap().shards {
+        let preferred = node(&cluster, placed.wanted[0]);
+        // `ready` keeps the shard awake. After a hand-over that has failed, a sleeping shard would keep its leader.
+        until(async || {
+            let Some(copy) = preferred.local(shard) else { return false };
+            copy.ready().await == Ok(preferred.id())
         })
-    })
-    .await;
+        .await;
+    }
 
     // The node that was added founds a shard, too.
     assert!(create(&first, SHARD, 4).await.0.contains(&new));

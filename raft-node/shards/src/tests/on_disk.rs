@@ -76,7 +76,7 @@ async fn the_files_of_a_copy_leave_with_it_and_a_returning_copy_begins_empty() {
         assert!(folder.join("state/sum").exists());
         node(&cluster, to).move_copy(SHARD, from, to).await.unwrap();
         settled(&cluster).await;
-        assert!(!folder.exists());
+        until(async || !folder.exists()).await;
         cluster.restart(from).await.unwrap();
         (from, to) = (to, from);
     }
