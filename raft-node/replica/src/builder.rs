@@ -22,7 +22,7 @@ use super::checksums::Mode;
 use super::disk::{AppError, DiskApp, OnDisk};
 use super::handle::{Node, Replica};
 use super::machine::Machine;
-use super::marker::Marker;
+use super::marker::{Marker, Owner};
 #[cfg(feature = "monitoring")]
 use super::observer::Observer;
 use super::opener::{Opener, blocking};
@@ -304,13 +304,16 @@ impl<A: Replicated> ReplicaBuilder<A> {
 
     fn open_node(mut self) -> Result<(Self, Arc<ClusterNode>), StartError> {
         let (id, tls) = self.identity()?;
+        let data_dir = self.dir.clone().ok_or(StartError::Missing("data_dir"))?;
+        // Before a repair that is under way sets files aside.
+        self.owner().check(&data_dir)?;
         self.node = self.node.identity(id, &tls.name().cluster);
         let mut limits = ServiceLimits::default();
         limits.request_bytes = limits.request_bytes.max(self.node.config()?.max_entry_bytes);
         let settings = Settings {
             id,
             cluster: tls.name().cluster.clone(),
-            data_dir: self.dir.clone().ok_or(StartError::Missing("data_dir"))?,
+            data_dir,
             layout: layout::Layout::default(),
             tls: self.renewed_tls.clone().unwrap_or_else(|| watch::channel(tls).1),
             dialler: self.node.dialler()?,
@@ -427,13 +430,18 @@ impl<A: Replicated> ReplicaBuilder<A> {
         }
     }
 
+    fn owner(&self) -> Owner {
+        if self.node.has_other_groups() { Owner::Shards } else { Owner::Replica }
+    }
+
     /// Opens the application, unless it is too old for the data directory.
     fn into_node(mut self) -> Result<(Builder<Machine<A>>, Arc<Marker>), StartError> {
         let (id, tls) = self.identity()?;
         let peers = self.peers.iter().map(|(id, address)| Ok((*id, members::checked(*id, address)?)));
         let peers = peers.collect::<Result<Vec<_>, String>>().map_err(StartError::Setting)?;
+        let owner = self.owner();
         let dir = self.dir.ok_or(StartError::Missing("data_dir"))?;
-        let marker = self.opener.open(self.node.machine_mut(), &dir)?;
+        let marker = self.opener.open(self.node.machine_mut(), &dir, owner)?;
         let node = self.node.identity(id, &tls.name().cluster).peers(peers).join(self.join);
         Ok((node.snapshot_policy(self.settings.snapshots), marker))
     }

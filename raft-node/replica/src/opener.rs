@@ -11,7 +11,7 @@ use super::app::App;
 use super::disk::{AppError, DiskApp, FolderLock, OnDisk};
 use super::error::caught;
 use super::machine::{Failure, Machine, check_time, check_version};
-use super::marker::Marker;
+use super::marker::{Marker, Owner};
 use super::readers::joined;
 use super::replicated::Replicated;
 
@@ -54,9 +54,10 @@ impl<A: Replicated> Opener<A> {
         Opener(Box::new(move |dir| caught(|| (self.0)(dir)).map_err(failure)?))
     }
 
-    /// Puts the application into the `machine`, unless the program is too old for the directory. Blocks.
-    pub(super) fn open(self, machine: &mut Machine<A>, dir: &Path) -> Result<Arc<Marker>, StartError> {
-        let marker = Arc::new(Marker::read(dir)?);
+    /// Puts the application into the `machine`, unless the directory has another owner, or the program is too old for
+    /// it. Blocks.
+    pub(super) fn open(self, machine: &mut Machine<A>, dir: &Path, owner: Owner) -> Result<Arc<Marker>, StartError> {
+        let marker = Arc::new(Marker::read(dir, owner)?);
         check_time::<A>(marker.requires_time())?;
         check_version::<A>(marker.required_version())?;
         machine.open((self.0)(dir)?, Some(marker.clone()))?;

@@ -26,6 +26,7 @@ use crate::builder::ReplicaBuilder;
 use crate::checksums::Mode;
 use crate::handle::{Node, Replica};
 use crate::machine::Machine;
+use crate::marker::Owner;
 pub use crate::opener::Opener;
 use crate::opener::blocking;
 use crate::replicated::{Replicated, State};
@@ -254,7 +255,7 @@ impl<A: Replicated> Claim<A> {
         // The semaphore is never closed.
         let _place = self.groups.0.opening.acquire().await;
         let dir = self.folder.path.clone();
-        Ok(blocking(move || opener.catching_panics().open(&mut machine, &dir).map(|_| machine)).await?)
+        Ok(blocking(move || opener.catching_panics().open(&mut machine, &dir, Owner::Replica).map(|_| machine)).await?)
     }
 
     async fn end_deletion(&self) -> Result<(), GroupError> {
