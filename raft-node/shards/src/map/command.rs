@@ -181,6 +181,11 @@ impl ShardEntry {
             members: None,
         }
     }
+
+    fn check_filled(&mut self) {
+        let has_all = |members: &Reported| self.wanted.iter().all(|id| members.voters.contains(id));
+        self.is_filling &= !self.members.as_ref().is_some_and(has_all);
+    }
 }
 
 impl Map {
@@ -317,7 +322,10 @@ impl Map {
             (Some(_), true) => Err(MapError::HasCopy { shard, node: to }),
             (Some(place), false) => {
                 self.target_disk(to)?;
-                self.entry_mut(shard)?.wanted[place] = to;
+                let entry = self.entry_mut(shard)?;
+                entry.wanted[place] = to;
+                // After a move back to the founder the members stay as they are, and so no report comes.
+                entry.check_filled();
                 Ok(())
             }
         }
@@ -328,8 +336,8 @@ impl Map {
         let entry = self.entry_mut(shard)?;
         if entry.generation == generation && entry.members.as_ref().is_none_or(|old| old.index < members.index) {
             entry.departed.extend(entry.founders.keys().filter(|id| !members.contains(**id)));
-            entry.is_filling &= !entry.wanted.iter().all(|id| members.voters.contains(id));
             entry.members = Some(members);
+            entry.check_filled();
         }
         Ok(())
     }

@@ -170,6 +170,15 @@ fn late_news_is_passed_over() {
 }
 
 #[test]
+fn a_move_back_to_the_founder_ends_the_filling() {
+    let members = Reported { index: LogIndex(9), voters: ids(&[1, 2, 3]), learners: BTreeSet::new() };
+    let report = Command::Report { shard: SHARD, generation: 2, members };
+    let map = after(with_nodes(4), [renew(2, 1, &[2, 3, 4]), report]);
+    assert!(map.shards[&SHARD].is_filling);
+    assert!(!after(map, [move_copy(4, 1)]).shards[&SHARD].is_filling);
+}
+
+#[test]
 fn the_map_has_limits() {
     let mut map = with_nodes(MAX_NODES as u64);
     assert_eq!(map.apply(register(5000, None)), Err(MapError::Full));
