@@ -162,6 +162,13 @@ impl<A: Replicated> Keeper<A> {
                     self.open(&map, *generation, self.host.groups.options().founders(founders.clone())).await?;
                 }
                 (CopyStep::Join { generation }, _) => self.open(&map, *generation, joining()).await?,
+                (CopyStep::Missing { generation }, _) => {
+                    if !self.set_aside.contains(generation) {
+                        let why = "this node has founded the shard, but its disk has no copy: the disk was reverted";
+                        self.host.copies.set(self.shard, *generation, CopyState::Failed(why.to_owned()));
+                    }
+                    return Ok(step);
+                }
                 (CopyStep::Serve, Some(held)) if matches!(self.run, Run::Closed) => {
                     self.open(&map, held.generation, joining()).await?;
                 }

@@ -36,6 +36,10 @@ pub(crate) enum CopyStep {
     Join {
         generation: u32,
     },
+    /// This node has founded the generation alone, and its disk does not have it. An empty copy would hide that loss.
+    Missing {
+        generation: u32,
+    },
     /// The shard has removed this copy. It is deleted, and may return.
     Vacate,
     /// The shard has a newer generation.
@@ -62,10 +66,12 @@ pub(crate) fn copy_step(map: &Map, own: Own, shard: ShardId, held: Option<Held>)
 fn beginning(map: &Map, own: Own, entry: &ShardEntry) -> CopyStep {
     let generation = entry.generation;
     let is_founder = entry.founders.get(&own.id) == Some(&own.disk) && !entry.departed.contains(&own.id);
-    if is_founder && !entry.is_seeded {
+    if is_founder && (entry.is_seeded || entry.founders.len() == 1 && entry.members.is_some()) {
+        CopyStep::Missing { generation }
+    } else if is_founder {
         // Also if it is no longer wanted: the others may need its vote to remove it.
         CopyStep::Found { generation, founders: entry.founders.keys().copied().collect() }
-    } else if !is_founder && entry.wanted.contains(&own.id) && map.disk(own.id) == Some(own.disk) {
+    } else if entry.wanted.contains(&own.id) && map.disk(own.id) == Some(own.disk) {
         CopyStep::Join { generation }
     } else {
         CopyStep::Nothing

@@ -4,7 +4,7 @@ use raft_node_replica::App;
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
 
-use super::CopyStep::{Delete, Found, Join, Nothing, Serve, SetAside, Vacate};
+use super::CopyStep::{Delete, Found, Join, Missing, Nothing, Serve, SetAside, Vacate};
 use super::*;
 use crate::map::Command;
 use crate::map::tests::{SHARD, after, create, ids, lose, move_copy, renew, report, with_nodes};
@@ -43,7 +43,7 @@ fn each_copy_has_its_step() {
         (moved(), 103, held(2, 5), Serve),
         (vec![renew(2, 1, &[1, 3])], 103, held(1, 5), SetAside),
         (vec![renew(2, 1, &[1, 3])], 103, None, Join { generation: 2 }),
-        (vec![renew(2, 3, &[1, 3])], 103, None, Nothing),
+        (vec![renew(2, 3, &[1, 3])], 103, None, Missing { generation: 2 }),
         (vec![Command::Delete { shard: SHARD }], 103, held(1, 5), Delete),
     ] {
         let map = founded(commands.clone());

@@ -2,6 +2,7 @@
 
 mod backups;
 mod calls;
+mod directories;
 mod faults;
 #[cfg(feature = "monitoring")]
 mod monitoring;
@@ -15,6 +16,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use raft_core::NodeId;
+use raft_net::TlsIdentity;
+use raft_net::pki::{CertificateAuthority, DEFAULT_VALIDITY};
 use raft_node_replica::testing::TestCluster;
 use raft_node_replica::{App, Queries, ReplicaError, Replicated};
 use serde::{Deserialize, Serialize};
@@ -79,6 +82,13 @@ async fn start(nodes: u64) -> Cluster {
 
 fn node<A: Replicated>(cluster: &TestCluster<Shards<A>>, id: NodeId) -> Shards<A> {
     cluster.node(id).unwrap()
+}
+
+/// A certificate that opens the directory of a stopped node. The other nodes do not accept it.
+fn stopped_tls(id: NodeId) -> TlsIdentity {
+    let authority = CertificateAuthority::generate(DEFAULT_VALIDITY).unwrap();
+    let own = authority.issue_node("test", id, DEFAULT_VALIDITY).unwrap();
+    TlsIdentity::from_pem(&authority.credentials().cert_pem, &own.cert_pem, &own.key_pem).unwrap()
 }
 
 /// Fails instead of hanging.
