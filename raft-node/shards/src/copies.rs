@@ -39,6 +39,10 @@ impl<A> Copies<A> {
         })
     }
 
+    pub(crate) fn is_opening(&self, shard: ShardId, generation: u32) -> bool {
+        matches!(self.0.borrow().get(&(shard, generation)), Some(CopyState::Opening))
+    }
+
     pub(crate) fn all(&self) -> Vec<(GroupId, CopyState<A>)> {
         self.0.borrow().iter().map(|((shard, generation), state)| (shard.group(*generation), state.clone())).collect()
     }

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
 
 use raft_core::{GroupId, NodeId};
 use raft_node_api::ShardId;
@@ -58,7 +59,11 @@ impl<A: Replicated> Resolver<A> {
             }
             Err(error @ MapError::Deleted(_)) => Err(gone(error)),
             // The question is about this node.
-            _ if matches!(request, Request::Status { .. }) => Err(Response::NoGroup),
+            _ if matches!(request, Request::Status { .. }) => {
+                // A recovery must not take this copy for lost.
+                let is_opening = self.host.copies.is_opening(shard, generation);
+                Err(if is_opening { Response::Busy { retry_after: Duration::ZERO } } else { Response::NoGroup })
+            }
             Err(error) if map.unlisted_holders(shard).next().is_none() => Err(self.unknown(shard, &error)),
             _ => {
                 let holders = holders(&map, shard, self.host.own.id);

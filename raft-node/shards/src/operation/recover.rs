@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use raft_core::{GroupId, NodeId};
+use raft_core::NodeId;
 use raft_node_api::ShardId;
 use raft_node_api::protocol::{LAST_TERM, Member, NodeStatus};
 use raft_node_cluster::Miss;
@@ -55,6 +55,10 @@ fn are_a_majority(survivors: &BTreeMap<NodeId, Survivor>) -> bool {
     })
 }
 
+fn better_copy(shard: ShardId, node: NodeId) -> ReplicaError {
+    ReplicaError::Refused(format!("node {node} has the best copy of shard {shard}: recover it there"))
+}
+
 impl<A: Replicated> Shards<A> {
     /// Lets a shard whose majority is lost for good go on from this node's copy, with so many `copies` on nodes that answer.
     /// Returns when all of them vote. **Commands that only the lost copies had are lost, even if they were acknowledged.**
@@ -64,7 +68,8 @@ impl<A: Replicated> Shards<A> {
     ///
     /// # Errors
     /// [`ReplicaError::Refused`], before anything is changed, while a majority of the shard runs, if another node runs a
-    /// newer copy, or if too few nodes answer. After any other error this node's copy may have been set aside: repeat the call.
+    /// newer copy or is still opening one, or if too few nodes answer. After any other error this node's copy may have been
+    /// set aside: repeat the call.
     pub async fn recover(&self, shard: ShardId, copies: usize) -> Result<(), ReplicaError> {
         if !(1..=MAX_COPIES).contains(&copies) {
             return Err(MapError::Copies.into());
@@ -76,16 +81,12 @@ impl<A: Replicated> Shards<A> {
         };
         let mut stored = self.host.stored_generations(shard).await?;
         let present = after.or(stored.last().copied()).unwrap_or(1);
-        let Survey { answering, survivors } = self.survey(&map, shard, shard.group(present)).await?;
+        let Survey { answering, survivors } = self.survey(&map, shard, present).await?;
         let best = survivors.keys().copied().max_by_key(|id| (survivors[id].last, *id == self.id()));
-        // A recovery that was interrupted has found this node's copy to be the best, before it set that aside.
+        // A recovery that was interrupted has set this node's copy aside. It can be compared only once it has been read.
         let was_chosen = matches!(self.host.copies.watch().borrow().get(&(shard, present)), Some(CopyState::SetAside));
         match best.filter(|best| survivors[best].last.1 > 0) {
-            Some(best) if best != self.id() && !was_chosen => {
-                return Err(ReplicaError::Refused(format!(
-                    "node {best} has the best copy of shard {shard}: recover it there"
-                )));
-            }
+            Some(best) if best != self.id() && !was_chosen => return Err(better_copy(shard, best)),
             // The founder of this generation was lost before it had filled another copy.
             None if survivors.contains_key(&self.id()) => stored.retain(|generation| *generation < present),
             _ => stored.retain(|generation| *generation <= present),
@@ -104,25 +105,36 @@ impl<A: Replicated> Shards<A> {
         self.follower.mark_as_set_aside(old).await.map_err(failed(shard))?;
         let machine = groups.machine(old, (self.host.open)(shard)).await.map_err(failed(shard))?;
         let from = groups.node().recover_group(old, machine, shard.group(generation)).await.map_err(failed(shard))?;
+        let last = (from.last.term.0, from.last.index.0);
+        if let Some(best) = best.filter(|best| was_chosen && survivors[best].last > last) {
+            self.host.delete_for_good(shard.group(generation)).await.map_err(failed(shard))?;
+            return Err(better_copy(shard, best));
+        }
         self.host.renew(shard, after, generation, wanted).await??;
         tracing::warn!(shard = shard.0, generation, last = %from.last, "the shard goes on from this node's copy");
         drop(held);
         self.wait_until_filled(|| [shard].into_iter(), 0).await
     }
 
-    /// Asks all nodes for their copies of `group`. Fails as soon as those are a majority.
-    async fn survey(&self, map: &Map, shard: ShardId, group: GroupId) -> Result<Survey, ReplicaError> {
-        let own = self.id();
+    /// Asks all nodes for their copies of a `generation`. Fails as soon as those are a majority. Waits for those that are
+    /// being opened, since one of them may be the best.
+    async fn survey(&self, map: &Map, shard: ShardId, generation: u32) -> Result<Survey, ReplicaError> {
+        let (own, group) = (self.id(), shard.group(generation));
         let forwarder = &self.host.groups.home_router().forwarder;
         let others: Vec<_> = map.nodes.keys().copied().filter(|id| *id != own && map.disk(*id).is_some()).collect();
         let end = Instant::now() + ASKED_FOR;
         let mut survey = Survey { answering: [own].into(), survivors: BTreeMap::new() };
         loop {
             let is_last_round = Instant::now() >= end;
+            let mut opening = self.host.copies.is_opening(shard, generation).then_some(own);
             let asked = others.iter().map(|id| fetch_group(forwarder, *id, group, Instant::now() + ANSWER_WITHIN));
             for (id, answer) in others.iter().zip(join_all(asked).await) {
                 if !matches!(answer, Err(Miss::NotSent(..) | Miss::InDoubt(_))) {
                     survey.answering.insert(*id);
+                }
+                // A node that is starting does not know its copies yet.
+                if matches!(answer, Err(Miss::Busy(_) | Miss::NotLeader(_))) {
+                    opening = Some(*id);
                 }
                 survey.survivors.extend(answer.map(|status| (*id, status.into())));
             }
@@ -138,8 +150,14 @@ impl<A: Replicated> Shards<A> {
                     "a majority of shard {shard} runs, so it needs no recovery"
                 )));
             }
-            if is_last_round {
-                return Ok(survey);
+            match opening {
+                None if is_last_round => return Ok(survey),
+                Some(node) if Instant::now() >= end + self.host.timeout() => {
+                    return Err(ReplicaError::Refused(format!(
+                        "node {node} is still opening its copy of shard {shard}: wait for that, or stop the node"
+                    )));
+                }
+                _ => {}
             }
             sleep(PAUSE).await;
         }

@@ -2,8 +2,6 @@
 
 use std::fs;
 
-use raft_net::TlsIdentity;
-use raft_net::pki::{CertificateAuthority, DEFAULT_VALIDITY};
 use raft_node_cluster::repair::Departure;
 use raft_node_replica::testing::TestError;
 use raft_node_runtime::Damage;
@@ -98,6 +96,8 @@ async fn a_shard_without_a_majority_goes_on_from_its_best_copy() {
     assert_eq!(node(&cluster, best).shard(SHARD).submit(1).await, Ok(1));
     assert_refused(node(&cluster, best).recover(SHARD, 3).await, "a majority of shard 7 runs");
 
+    until(async || node(&cluster, behind).local(SHARD).is_some_and(|copy| copy.read_stale(|it| it.0) == Ok(1))).await;
+
     // The three others are needed for this command. After its restart, the best copy cannot lead and pass it on.
     cluster.crash(behind).await.unwrap();
     assert_eq!(node(&cluster, best).shard(SHARD).submit(1).await, Ok(2));
@@ -115,6 +115,13 @@ async fn a_shard_without_a_majority_goes_on_from_its_best_copy() {
     assert_refused(elsewhere, &format!("node {} has the best copy", best.id()));
     assert_refused(too_many, "needs 4 nodes");
 
+    // As if a recovery had begun while the best copy was away, and had been interrupted.
+    let held = behind.follower.hold(SHARD).await.unwrap();
+    behind.follower.mark_as_set_aside(SHARD.group(1)).await.unwrap();
+    drop(held);
+    until(async || behind.troubles().contains(&(SHARD, Trouble::SetAside))).await;
+    assert_refused(behind.recover(SHARD, 3).await, &format!("node {} has the best copy", best.id()));
+
     best.recover(SHARD, 3).await.unwrap();
     assert_eq!(behind.shard(SHARD).submit(1).await, Ok(3));
     let back = cluster.restart(lost[0]).await.unwrap();
@@ -131,6 +138,20 @@ async fn a_shard_without_a_majority_goes_on_from_its_best_copy() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_copy_that_is_being_opened_does_not_count_as_lost() {
+    let cluster = start(2).await;
+    let (first, slow) = (node(&cluster, NodeId(1)), node(&cluster, NodeId(2)));
+    first.create(SHARD, 2).await.unwrap();
+    until(async || first.local(SHARD).is_some() && slow.local(SHARD).is_some()).await;
+    let held = slow.follower.hold(SHARD).await.unwrap();
+    let recovery = tokio::spawn(async move { first.recover(SHARD, 1).await });
+    // Longer than a recovery waits for a copy that is lost.
+    sleep(Duration::from_secs(6)).await;
+    drop(held);
+    assert_refused(recovery.await.unwrap(), "a majority of shard 7 runs");
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_cluster_goes_on_from_the_one_node_that_is_left() {
     let mut cluster = start(2).await;
     let (left, lost) = (NodeId(1), NodeId(2));
@@ -139,10 +160,7 @@ async fn a_cluster_goes_on_from_the_one_node_that_is_left() {
     cluster.crash(lost).await.unwrap();
     cluster.crash(left).await.unwrap();
 
-    let authority = CertificateAuthority::generate(DEFAULT_VALIDITY).unwrap();
-    let own = authority.issue_node("test", left, DEFAULT_VALIDITY).unwrap();
-    let tls = TlsIdentity::from_pem(&authority.credentials().cert_pem, &own.cert_pem, &own.key_pem).unwrap();
-    let stopped = builder().tls(tls).data_dir(cluster.data_dir(left)).force(true);
+    let stopped = builder().tls(stopped_tls(left)).data_dir(cluster.data_dir(left)).force(true);
     stopped.survivor_async().await.unwrap().recover_async().await.unwrap();
 
     let left = cluster.restart(left).await.unwrap();
