@@ -122,7 +122,8 @@ impl<A: Replicated> Shards<A> {
         let (own, group) = (self.id(), shard.group(generation));
         let forwarder = &self.host.groups.home_router().forwarder;
         let others: Vec<_> = map.nodes.keys().copied().filter(|id| *id != own && map.disk(*id).is_some()).collect();
-        let end = Instant::now() + ASKED_FOR;
+        let mut end = Instant::now() + ASKED_FOR;
+        let given_up = end + self.host.timeout();
         let mut survey = Survey { answering: [own].into(), survivors: BTreeMap::new() };
         loop {
             let is_last_round = Instant::now() >= end;
@@ -152,12 +153,13 @@ impl<A: Replicated> Shards<A> {
             }
             match opening {
                 None if is_last_round => return Ok(survey),
-                Some(node) if Instant::now() >= end + self.host.timeout() => {
+                Some(node) if Instant::now() >= given_up => {
                     return Err(ReplicaError::Refused(format!(
                         "node {node} is still opening its copy of shard {shard}: wait for that, or stop the node"
                     )));
                 }
-                _ => {}
+                Some(_) => end = Instant::now() + ASKED_FOR,
+                None => {}
             }
             sleep(PAUSE).await;
         }
