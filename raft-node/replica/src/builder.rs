@@ -395,7 +395,8 @@ impl<A: Replicated> ReplicaBuilder<A> {
     /// [recovery](Survivor::recover_async) gives up a [repair](Replica::start_with_repair) of this node that was under way.
     ///
     /// The recovery also writes a snapshot with a far higher index, so that a reader of [changes](Replica::changes_after)
-    /// who knows a lost index is told of the gap. If the recovery fails or is interrupted, repeat it before the next start.
+    /// who knows a lost index is told of the gap. If the recovery fails or is interrupted after it has made the node the only
+    /// voter, a start fails with [`StartError::RecoveryUnfinished`] until the recovery has been repeated.
     ///
     /// # Errors
     /// As there.
