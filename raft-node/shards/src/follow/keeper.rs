@@ -5,7 +5,6 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use raft_core::LogIndex;
 use raft_node_api::ShardId;
 use raft_node_replica::{Replica, Replicated};
 use raft_node_runtime::{GroupError, GroupOptions};
@@ -17,8 +16,8 @@ use super::leader::Leader;
 use super::retry::Retry;
 use crate::copies::CopyState;
 use crate::host::{Host, Phase};
-use crate::map::Map;
-use crate::steps::{CopyStep, Held, copy_step};
+use crate::map::{Map, ShardEntry};
+use crate::steps::{CopyStep, Held, HeldLog, copy_step};
 
 /// A copy that has stopped is opened again only after this time, since the whole node may be stopping.
 const REOPENED_AFTER: Duration = Duration::from_secs(1);
@@ -44,9 +43,7 @@ enum Run<A> {
         priority: u8,
     },
     /// Its application has failed, and would fail again at the same entry.
-    Failed {
-        membership_index: LogIndex,
-    },
+    Failed(HeldLog),
 }
 
 /// What ends a keeper's wait.
@@ -54,6 +51,12 @@ enum Event {
     Woken,
     Stopped,
     Hold(Hold),
+}
+
+/// What can be said of a copy's log without asking the copy.
+fn log_of<A: Replicated>(copy: &Replica<A>) -> HeldLog {
+    let state = copy.raft().watch().borrow().clone();
+    HeldLog { term: state.term, membership_index: state.membership_index }
 }
 
 impl<A: Replicated> Keeper<A> {
@@ -147,7 +150,7 @@ impl<A: Replicated> Keeper<A> {
         loop {
             let known = self.host.known.borrow().clone();
             let map = if known.phase == Phase::Confirmed { known.map } else { Arc::default() };
-            let held = self.held();
+            let held = self.held(&map).await;
             let step = copy_step(&map, self.host.own, self.shard, held);
             // A copy that is on the disk has its members there.
             let joining = || self.host.groups.options().join(true);
@@ -188,13 +191,21 @@ impl<A: Replicated> Keeper<A> {
         }
     }
 
-    fn held(&self) -> Option<Held> {
-        let membership_index = match &self.run {
+    async fn held(&self, map: &Map) -> Option<Held> {
+        let lacks_this_node = |entry: &Arc<ShardEntry>| entry.holders().all(|id| id != self.host.own.id);
+        let log = match &self.run {
             Run::Closed => None,
-            Run::Open { copy, .. } => Some(copy.raft().watch().borrow().membership_index),
-            Run::Failed { membership_index } => Some(*membership_index),
+            // A removed copy may have heard of terms of which it gets no entry. Other copies are left asleep.
+            Run::Open { copy, .. } if map.shards.get(&self.shard).is_some_and(lacks_this_node) => {
+                Some(match copy.raft().status().await {
+                    Ok(status) => HeldLog { term: status.last_log.term, membership_index: status.membership_index },
+                    Err(_) => log_of(copy),
+                })
+            }
+            Run::Open { copy, .. } => Some(log_of(copy)),
+            Run::Failed(log) => Some(*log),
         };
-        Some(Held { generation: *self.stored.first()?, membership_index })
+        Some(Held { generation: *self.stored.first()?, log })
     }
 
     /// A leader hands over to a copy with a higher priority.
@@ -250,7 +261,7 @@ impl<A: Replicated> Keeper<A> {
             Err(error) => {
                 tracing::error!(shard = self.shard.0, %error, "this node's copy of the shard has stopped");
                 self.host.copies.set(self.shard, *generation, CopyState::Failed(error.to_string()));
-                Run::Failed { membership_index: copy.raft().watch().borrow().membership_index }
+                Run::Failed(log_of(copy))
             }
         };
     }

@@ -54,7 +54,7 @@ impl<A: Replicated> Leader<'_, A> {
             return None;
         }
         let entry = known.map.shards.get(&self.shard).filter(|entry| entry.generation == self.generation)?;
-        leader_step(&known.map, entry, host.own.id, state.membership_index, &state.membership)
+        leader_step(&known.map, entry, host.own.id, state.term, state.membership_index, &state.membership)
     }
 
     async fn take(&self, step: LeaderStep) -> Result<(), ReplicaError> {

@@ -13,7 +13,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 pub(crate) use command::{Command, MapError};
-use raft_core::{GroupId, LogIndex, NodeId};
+use raft_core::{GroupId, LogIndex, NodeId, Term};
 use raft_node_api::ShardId;
 use serde::{Deserialize, Serialize};
 
@@ -71,6 +71,8 @@ pub(crate) struct ShardEntry {
 /// A membership that a shard has committed.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Reported {
+    /// In which the leader has reported it.
+    pub(crate) term: Term,
     /// Of its entry in the shard's log.
     pub(crate) index: LogIndex,
     pub(crate) voters: BTreeSet<NodeId>,

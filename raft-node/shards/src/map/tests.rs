@@ -28,7 +28,7 @@ pub(crate) fn move_copy(from: u64, to: u64) -> Command {
 }
 
 pub(crate) fn report(index: u64, voters: &[u64]) -> Command {
-    let members = Reported { index: LogIndex(index), voters: ids(voters), learners: BTreeSet::new() };
+    let members = Reported { term: Term(2), index: LogIndex(index), voters: ids(voters), learners: BTreeSet::new() };
     Command::Report { shard: SHARD, generation: 1, members }
 }
 
@@ -171,7 +171,7 @@ fn late_news_is_passed_over() {
 
 #[test]
 fn a_move_back_to_the_founder_ends_the_filling() {
-    let members = Reported { index: LogIndex(9), voters: ids(&[1, 2, 3]), learners: BTreeSet::new() };
+    let members = Reported { term: Term(2), index: LogIndex(9), voters: ids(&[1, 2, 3]), learners: BTreeSet::new() };
     let report = Command::Report { shard: SHARD, generation: 2, members };
     let map = after(with_nodes(4), [renew(2, 1, &[2, 3, 4]), report]);
     assert!(map.shards[&SHARD].is_filling);

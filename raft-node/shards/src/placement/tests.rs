@@ -22,7 +22,12 @@ fn settle(map: &mut Map) -> usize {
         let moving: Vec<_> = map.shards.iter().filter(|(_, entry)| is_moving(map, entry)).collect();
         assert!(moving.len() <= MAX_MOVES);
         let arrival = moving.first().map(|(shard, entry)| {
-            let members = Reported { index, voters: entry.wanted.iter().copied().collect(), learners: BTreeSet::new() };
+            let members = Reported {
+                term: raft_core::Term(1),
+                index,
+                voters: entry.wanted.iter().copied().collect(),
+                learners: BTreeSet::new(),
+            };
             Command::Report { shard: **shard, generation: 1, members }
         });
         let Some(command) = next_command(map).or(arrival) else { return moves };

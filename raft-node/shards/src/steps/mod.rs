@@ -3,7 +3,7 @@
 #[cfg(test)]
 mod tests;
 
-use raft_core::{LogIndex, Membership, NodeId};
+use raft_core::{LogIndex, Membership, NodeId, Term};
 use raft_node_api::ShardId;
 
 use crate::map::{Map, Reported, ShardEntry};
@@ -19,8 +19,17 @@ pub(crate) struct Own {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Held {
     pub(crate) generation: u32,
-    /// The index of the newest membership in its log. `None` until the copy has been open.
-    pub(crate) membership_index: Option<LogIndex>,
+    /// `None` until the copy has been open.
+    pub(crate) log: Option<HeldLog>,
+}
+
+/// How new the log of a copy is.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct HeldLog {
+    /// No entry has a higher term.
+    pub(crate) term: Term,
+    /// The index of the newest membership.
+    pub(crate) membership_index: LogIndex,
 }
 
 /// What becomes of this node's copy.
@@ -79,12 +88,15 @@ fn beginning(map: &Map, own: Own, entry: &ShardEntry) -> CopyStep {
 }
 
 /// A report that is older than the copy's own membership may be from before the copy has joined.
+///
+/// A deposed leader may have a membership at a higher index that was never committed. But it has no entry of the report's
+/// term or a later one, so nothing that was committed since the report counts on its copy.
 fn is_removed(entry: &ShardEntry, node: NodeId, held: Held) -> bool {
-    let Some((members, own_index)) = entry.members.as_ref().zip(held.membership_index) else { return false };
+    let Some((members, log)) = entry.members.as_ref().zip(held.log) else { return false };
     held.generation == entry.generation
         && !entry.wanted.contains(&node)
         && !members.contains(node)
-        && members.index >= own_index
+        && (members.index >= log.membership_index || members.term > log.term)
 }
 
 /// What the leader of a shard does next.
@@ -104,6 +116,7 @@ pub(crate) fn leader_step(
     map: &Map,
     entry: &ShardEntry,
     leader: NodeId,
+    term: Term,
     index: LogIndex,
     membership: &Membership,
 ) -> Option<LeaderStep> {
@@ -111,7 +124,12 @@ pub(crate) fn leader_step(
     // Before any other step, so that the map sees each founder leave.
     if entry.members.as_ref().is_none_or(|reported| reported.index < index) {
         let voters = voters.iter().copied().collect();
-        return Some(LeaderStep::Report(Reported { index, voters, learners: learners.iter().copied().collect() }));
+        return Some(LeaderStep::Report(Reported {
+            term,
+            index,
+            voters,
+            learners: learners.iter().copied().collect(),
+        }));
     }
     let is_wanted = |id: &NodeId| entry.wanted.contains(id);
     let lost = membership.members().into_iter().find(|id| *id != leader && is_lost(map, entry, membership, *id));

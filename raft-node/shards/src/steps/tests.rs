@@ -17,9 +17,13 @@ fn new_disk(node: u64) -> Command {
     Command::Register { node: NodeId(node), disk: 999, zone: None, unlisted: [].into() }
 }
 
+fn held_in(term: u64, generation: u32, membership_index: LogIndex) -> Held {
+    Held { generation, log: Some(HeldLog { term: Term(term), membership_index }) }
+}
+
 #[test]
 fn each_copy_has_its_step() {
-    let held = |generation, index| Some(Held { generation, membership_index: Some(LogIndex(index)) });
+    let held = |generation, index| Some(held_in(2, generation, LogIndex(index)));
     let found = || Found { generation: 1, founders: ids(&[1, 2, 3]) };
     let moved = || vec![move_copy(3, 4), report(9, &[1, 2, 4])];
     let back = || [moved(), vec![move_copy(4, 3)]].concat();
@@ -37,7 +41,11 @@ fn each_copy_has_its_step() {
         (moved(), 103, None, Nothing),
         // The copy has joined again since this report, or may have.
         (moved(), 103, held(1, 10), Serve),
-        (moved(), 103, Some(Held { generation: 1, membership_index: None }), Serve),
+        (moved(), 103, Some(held_in(3, 1, LogIndex(10))), Serve),
+        (moved(), 103, Some(Held { generation: 1, log: None }), Serve),
+        // The reporting leader has deposed the one that wrote this membership.
+        (moved(), 103, Some(held_in(1, 1, LogIndex(10))), Vacate),
+        (back(), 103, Some(held_in(1, 1, LogIndex(10))), Serve),
         (back(), 103, held(1, 9), Serve),
         (back(), 103, None, Join { generation: 1 }),
         (moved(), 103, held(2, 5), Serve),
@@ -72,7 +80,7 @@ fn each_membership_has_its_step() {
     ] {
         let map = after(founded(commands.clone()), [report(9, voters)]);
         let membership = Membership::of_voters(ids::<Vec<_>>(voters));
-        let step_at = |index| leader_step(&map, &map.shards[&SHARD], NodeId(1), LogIndex(index), &membership);
+        let step_at = |index| leader_step(&map, &map.shards[&SHARD], NodeId(1), Term(2), LogIndex(index), &membership);
         assert_eq!(step_at(9), step, "{commands:?}, {voters:?}");
         assert!(matches!(step_at(10), Some(LeaderStep::Report(_))));
     }
@@ -89,6 +97,11 @@ struct Model {
 }
 
 impl Model {
+    /// Every other change of the members is made in a new term.
+    fn term_at(index: LogIndex) -> Term {
+        Term(index.0 / 2)
+    }
+
     fn submit(&mut self, command: Command) {
         let mut map = self.maps.last().unwrap().clone();
         if map.apply(command).is_ok() {
@@ -97,7 +110,7 @@ impl Model {
     }
 
     fn follow(&mut self, id: NodeId, map: usize) {
-        let held = self.copies.get(&id).map(|index| Held { generation: 1, membership_index: Some(*index) });
+        let held = self.copies.get(&id).map(|index| held_in(Self::term_at(*index).0, 1, *index));
         match copy_step(&self.maps[map], Own { id, disk: 100 + id.0 }, SHARD, held) {
             Found { .. } | Join { .. } => drop(self.copies.insert(id, LogIndex::ZERO)),
             Vacate => {
@@ -110,7 +123,8 @@ impl Model {
 
     fn lead(&mut self, map: usize) {
         let (map, membership) = (&self.maps[map], Membership::of_voters(self.voters.clone()));
-        match leader_step(map, &map.shards[&SHARD], self.voters[0], self.index, &membership) {
+        match leader_step(map, &map.shards[&SHARD], self.voters[0], Self::term_at(self.index), self.index, &membership)
+        {
             Some(LeaderStep::Report(members)) => self.submit(Command::Report { shard: SHARD, generation: 1, members }),
             Some(LeaderStep::Add { node, in_place_of }) if self.copies.contains_key(&node) => {
                 self.voters.retain(|id| Some(*id) != in_place_of);
