@@ -178,6 +178,7 @@ impl ShardEntry {
             departed: BTreeSet::new(),
             is_seeded,
             is_filling: is_seeded,
+            served_before: 0,
             members: None,
         }
     }
@@ -283,7 +284,7 @@ impl Map {
         nodes.iter().find(|id| !self.nodes.contains_key(id)).map_or(Ok(()), |id| Err(MapError::NoNode(*id)))
     }
 
-    fn renew(&mut self, shard: ShardId, after: Option<u32>, new: ShardEntry) -> Result<(), MapError> {
+    fn renew(&mut self, shard: ShardId, after: Option<u32>, mut new: ShardEntry) -> Result<(), MapError> {
         if let Some(old) =
             self.shards.get(&shard).filter(|old| old.generation >= new.generation || Some(old.generation) != after)
         {
@@ -297,6 +298,7 @@ impl Map {
         if let Some((node, _)) = new.founders.iter().find(|(node, disk)| self.disk(**node) != Some(**disk)) {
             return Err(MapError::NoTarget(*node));
         }
+        new.served_before = self.shards.get(&shard).map_or(0, |old| old.last_served());
         self.shards.insert(shard, Arc::new(new));
         self.stop_restoring(shard);
         Ok(())

@@ -64,6 +64,8 @@ pub(crate) struct ShardEntry {
     /// Whether a seeded generation has yet to reach all wanted nodes. So long it serves nobody, since too few disks
     /// would have a command.
     pub(crate) is_filling: bool,
+    /// The newest earlier generation that may have acknowledged commands, or 0.
+    pub(crate) served_before: u32,
     /// `None` until the shard has had a leader.
     pub(crate) members: Option<Reported>,
 }
@@ -120,6 +122,11 @@ impl NodeEntry {
 }
 
 impl ShardEntry {
+    /// The newest generation that may have acknowledged commands. Without a map, one that is filling serves from two voters on.
+    pub(crate) fn last_served(&self) -> u32 {
+        if self.is_filling && self.voters().len() == 1 { self.served_before } else { self.generation }
+    }
+
     /// The voters, as far as the map knows.
     pub(crate) fn voters(&self) -> BTreeSet<NodeId> {
         self.members.as_ref().map_or_else(|| self.founders.keys().copied().collect(), |members| members.voters.clone())

@@ -179,6 +179,27 @@ fn a_move_back_to_the_founder_ends_the_filling() {
 }
 
 #[test]
+fn a_generation_that_has_never_served_remembers_the_one_that_has() {
+    let last_served = |map: &Map| map.shards[&SHARD].last_served();
+    let again = || Command::Renew {
+        shard: SHARD,
+        after: Some(2),
+        generation: 3,
+        founder: NodeId(1),
+        disk: 101,
+        wanted: ids(&[1]),
+    };
+    let filling = after(with_nodes(3), [create(&[1, 2, 3]), renew(2, 1, &[1, 2, 3])]);
+    assert_eq!(last_served(&filling), 1);
+    assert_eq!(last_served(&after(filling.clone(), [again()])), 1);
+
+    let members = Reported { term: Term(2), index: LogIndex(9), voters: ids(&[1, 2]), learners: BTreeSet::new() };
+    let served = after(filling, [Command::Report { shard: SHARD, generation: 2, members }]);
+    assert_eq!(last_served(&served), 2);
+    assert_eq!(last_served(&after(served, [again()])), 2);
+}
+
+#[test]
 fn the_map_has_limits() {
     let mut map = with_nodes(MAX_NODES as u64);
     assert_eq!(map.apply(register(5000, None)), Err(MapError::Full));

@@ -23,6 +23,14 @@ use crate::placement;
 const ASKED_FOR: Duration = Duration::from_secs(5);
 const ANSWER_WITHIN: Duration = Duration::from_secs(2);
 
+/// Which copy a recovery may go on from.
+#[derive(PartialEq, Eq)]
+enum Source {
+    /// No later generation has served.
+    Current,
+    MayBeOlder,
+}
+
 /// Who has answered at any time of a survey.
 struct Survey {
     answering: BTreeSet<NodeId>,
@@ -68,9 +76,22 @@ impl<A: Replicated> Shards<A> {
     ///
     /// # Errors
     /// [`ReplicaError::Refused`], before anything is changed, while a majority of the shard runs, if another node runs a
-    /// newer copy or is still opening one, or if too few nodes answer. After any other error this node's copy may have been
-    /// set aside: repeat the call.
+    /// newer copy or is still opening one, if too few nodes answer, or if this node's copy is from before a generation that
+    /// may have served. After any other error this node's copy may have been set aside: repeat the call.
     pub async fn recover(&self, shard: ShardId, copies: usize) -> Result<(), ReplicaError> {
+        self.recover_from(shard, copies, Source::Current).await
+    }
+
+    /// Like [`recover`](Self::recover), but if no copy of the present generation is left, the shard goes back to the newest
+    /// copy that this node has set aside. **All commands since that copy was set aside are lost.**
+    ///
+    /// # Errors
+    /// As for `recover`, except that the copy may be of any generation.
+    pub async fn recover_from_older_copy(&self, shard: ShardId, copies: usize) -> Result<(), ReplicaError> {
+        self.recover_from(shard, copies, Source::MayBeOlder).await
+    }
+
+    async fn recover_from(&self, shard: ShardId, copies: usize, allowed: Source) -> Result<(), ReplicaError> {
         if !(1..=MAX_COPIES).contains(&copies) {
             return Err(MapError::Copies.into());
         }
@@ -92,6 +113,14 @@ impl<A: Replicated> Shards<A> {
             _ => stored.retain(|generation| *generation <= present),
         }
         let source = *stored.last().ok_or(MapError::NoCopy { shard, node: self.id() })?;
+        // The generation may have begun to serve during the survey.
+        let served = self.host.newest_map().await?.shards.get(&shard).map_or(present, |entry| entry.last_served());
+        if source < served.min(present) && allowed == Source::Current {
+            return Err(ReplicaError::Refused(format!(
+                "this node's copy of shard {shard} is of generation {source}, and lacks all that generation {served} has \
+                 acknowledged: start a node with a newer copy, or give those commands up with `recover_from_older_copy`"
+            )));
+        }
 
         let mut reachable = Map::clone(&map);
         reachable.nodes.retain(|id, _| answering.contains(id));

@@ -2,6 +2,7 @@
 
 use std::fs;
 
+use raft_core::{LogIndex, Term};
 use raft_node_cluster::repair::Departure;
 use raft_node_replica::testing::TestError;
 use raft_node_runtime::Damage;
@@ -9,6 +10,8 @@ use raft_node_runtime::Damage;
 use super::on_disk::Tally;
 use super::*;
 use crate::Trouble;
+use crate::copies::CopyState;
+use crate::map::{Command, Reported};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_damaged_node_is_repaired_only_when_no_shard_needs_it() {
@@ -135,6 +138,36 @@ async fn a_shard_without_a_majority_goes_on_from_its_best_copy() {
     until(async || best.troubles().is_empty()).await;
     assert!(!older.exists());
     assert_eq!(best.shard(SHARD).submit(1).await, Ok(5));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_recovery_goes_back_behind_a_generation_that_has_served_only_if_asked() {
+    let cluster = start(2).await;
+    let (holders, others) = create(&node(&cluster, NodeId(1)), SHARD, 1).await;
+    let (holder, lost) = (node(&cluster, holders[0]), node(&cluster, others[0]).host.own);
+    assert_eq!(holder.shard(SHARD).submit(5).await, Ok(5));
+    // Begins a generation whose only copy is not on its founder's disk.
+    let renew = async || {
+        let after = Some(holder.host.newest_map().await.unwrap().shards[&SHARD].generation);
+        let generation = holder.host.map().reserved_generation.max(1) + 1;
+        holder.host.submit(Command::Reserve { generation }).await.unwrap();
+        let (founder, disk) = (lost.id, lost.disk);
+        let command = Command::Renew { shard: SHARD, after, generation, founder, disk, wanted: vec![founder] };
+        holder.host.submit(command).await.unwrap();
+        until(async || holder.host.copies.all().iter().all(|(_, state)| matches!(state, CopyState::SetAside))).await;
+        generation
+    };
+
+    renew().await;
+    holder.recover(SHARD, 1).await.unwrap();
+    assert_eq!(holder.shard(SHARD).submit(1).await, Ok(6));
+
+    let generation = renew().await;
+    let members = Reported { term: Term(1), index: LogIndex(1), voters: [lost.id].into(), learners: [].into() };
+    holder.host.submit(Command::Report { shard: SHARD, generation, members }).await.unwrap();
+    assert_refused(holder.recover(SHARD, 1).await, &format!("lacks all that generation {generation} has acknowledged"));
+    holder.recover_from_older_copy(SHARD, 1).await.unwrap();
+    assert_eq!(holder.shard(SHARD).submit(1).await, Ok(7));
 }
 
 #[tokio::test(flavor = "multi_thread")]
