@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use raft_core::{LogIndex, Term};
+use raft_core::{LogIndex, Membership, Term};
 use raft_node_cluster::repair::Departure;
 use raft_node_replica::testing::TestError;
 use raft_node_runtime::Damage;
@@ -38,7 +38,16 @@ async fn a_damaged_node_is_repaired_only_when_no_shard_needs_it() {
     assert_eq!(sound.placement().await.unwrap().shards[&SHARD].voters.len(), 3, "no other shard has lost its copy");
 
     sound.delete(lone).await.unwrap();
-    let repaired = cluster.restart_with_repair(damaged).await.unwrap();
+    until(async || sound.local(SHARD).is_some()).await;
+    let copy = sound.local(SHARD).unwrap();
+    let has_left = |members: &Membership| !members.contains(damaged) || members.identity(damaged) != 0;
+    let leaves_the_shard_first = async {
+        until(async || has_left(&sound.raft().watch().borrow().membership)).await;
+        // The removal needs both other copies. Unlike the watched state, the status cannot lag behind the log.
+        assert!(has_left(&copy.raft().status().await.unwrap().membership));
+    };
+    let repairs = async { cluster.restart_with_repair(damaged).await.unwrap() };
+    let (repaired, ()) = tokio::join!(repairs, leaves_the_shard_first);
     for folder in ["groups/", "snapshots/group-"] {
         assert!(dir.join(format!("set-aside-1/{folder}{}", lone.group(1))).exists());
     }
@@ -135,8 +144,7 @@ async fn a_shard_without_a_majority_goes_on_from_its_best_copy() {
     let older = best.host.groups.folder(SHARD.group(1));
     assert!(older.exists());
     best.discard_older_copies(SHARD).await.unwrap();
-    until(async || best.troubles().is_empty()).await;
-    assert!(!older.exists());
+    until(async || best.troubles().is_empty() && !older.exists()).await;
     assert_eq!(best.shard(SHARD).submit(1).await, Ok(5));
 }
 
