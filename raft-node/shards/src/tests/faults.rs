@@ -1,5 +1,8 @@
 //! Crashes, lost disks, a home group without a leader, and a map that does not know a copy.
 
+use futures_util::FutureExt;
+use raft_core::{MembershipChange, Role};
+
 use super::*;
 use crate::copies::CopyState;
 use crate::map::Command;
@@ -58,6 +61,33 @@ async fn shards_serve_while_the_home_group_has_no_leader_also_after_a_restart() 
             assert_eq!(node(&cluster, id).shard(lone).submit(1).await, Ok(sum));
         }
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_leader_that_was_removed_while_cut_off_deletes_its_copy_despite_a_longer_log() {
+    let cluster = start(4).await;
+    let (holders, others) = create(&node(&cluster, NodeId(1)), SHARD, 3).await;
+    until(async || holders.iter().all(|id| node(&cluster, *id).local(SHARD).is_some())).await;
+    let (cut_off, target) = (node(&cluster, holders[0]), node(&cluster, others[0]));
+    let copy = cut_off.local(SHARD).unwrap();
+    // The call keeps the shard awake until its preferred copy leads.
+    until(async || copy.ready().await.is_ok() && *copy.raft().leader().borrow() == Some(cut_off.id())).await;
+    assert_eq!(copy.submit(5).await, Ok(5));
+
+    cluster.isolate(cut_off.id());
+    // These go on without their caller, and are never committed.
+    until(async || {
+        (0..20).for_each(|_| drop(copy.raft().propose("filler").now_or_never()));
+        let status = copy.raft().status().await.unwrap();
+        status.role != Role::Leader || status.last_log.index.0 >= status.commit_index.0 + 20
+    })
+    .await;
+    let _ = copy.raft().change_membership(MembershipChange::new().remove(holders[1]).forced()).now_or_never();
+    target.move_copy(SHARD, cut_off.id(), target.id()).await.unwrap();
+
+    cluster.reconnect(cut_off.id());
+    until(async || cut_off.local_shards().is_empty()).await;
+    assert_eq!(cut_off.shard(SHARD).submit(1).await, Ok(6));
 }
 
 #[tokio::test(flavor = "multi_thread")]
