@@ -189,21 +189,22 @@ impl<A: Replicated> Groups<A> {
         deletion.await.unwrap_or(Err(GroupError::ShuttingDown))
     }
 
-    /// Finishes the deletions that a crash has interrupted. To be called once after the start, before any group is opened or
-    /// restored.
+    /// Finishes the deletions that a crash has interrupted, and removes the folders of groups that never got their log. To be
+    /// called once after the start, before any group is opened or restored.
     ///
     /// # Errors
     /// The files cannot be removed.
     pub async fn finish_deletions(&self) -> Result<(), GroupError> {
         let dir = self.0.home.dir.clone();
-        let leaving = blocking(move || Folder::all_leaving(&dir).map_err(|source| StartError::data_dir(&dir, source)));
-        for group in leaving.await? {
+        let unfinished =
+            blocking(move || Folder::all_unfinished(&dir).map_err(|source| StartError::data_dir(&dir, source)));
+        for group in unfinished.await? {
             self.claim(group).await?;
         }
         Ok(())
     }
 
-    /// Also settles a deletion that was interrupted.
+    /// Also settles a creation or a deletion that was interrupted.
     async fn claim(&self, group: GroupId) -> Result<Claim<A>, GroupError> {
         if !self.0.busy.lock().insert(group) {
             return Err(GroupError::Exists { group });
@@ -216,6 +217,9 @@ impl<A: Replicated> Groups<A> {
         }
         if claim.with_folder(Folder::is_leaving).await? {
             claim.end_deletion().await?;
+        }
+        if claim.with_folder(Folder::is_new).await? {
+            claim.end_creation().await?;
         }
         Ok(claim)
     }
@@ -237,9 +241,18 @@ impl<A: Replicated> Groups<A> {
         let claim = self.claim(group).await?;
         let state = State::default();
         let shared = self.shared();
-        let machine = claim.open(Machine::new(state.clone(), shared.clone()), opener).await?;
-        let serve = |router| settings.service(router, shared.clone(), state.clone());
-        let service = home.host.open_group(group, machine, options, route::policy(settings.timeout), serve).await?;
+        let opening = async {
+            let machine = claim.open(Machine::new(state.clone(), shared.clone()), opener).await?;
+            let serve = |router| settings.service(router, shared.clone(), state.clone());
+            home.host.open_group(group, machine, options, route::policy(settings.timeout), serve).await
+        };
+        let opened = opening.await;
+        // After a failure, the next claim does this.
+        let _ = match &opened {
+            Ok(_) => claim.with_folder(|folder| folder.end_creation(true)).await,
+            Err(_) => claim.end_creation().await,
+        };
+        let service = opened?;
         let node = Node::new(service.router.clone(), shared, home.host.clone(), home.dir.clone(), home.config.clone());
         let replica = Replica::new(node, state);
         let mut other_groups = home.other_groups.lock();
@@ -258,8 +271,17 @@ impl<A: Replicated> Claim<A> {
         Ok(blocking(move || opener.catching_panics().open(&mut machine, &dir, Owner::Replica).map(|_| machine)).await?)
     }
 
+    async fn has_log(&self) -> Result<bool, GroupError> {
+        Ok(self.groups.node().stored_groups().await?.contains(&self.group))
+    }
+
+    async fn end_creation(&self) -> Result<(), GroupError> {
+        let has_log = self.has_log().await?;
+        self.with_folder(move |folder| folder.end_creation(has_log)).await
+    }
+
     async fn end_deletion(&self) -> Result<(), GroupError> {
-        let has_log = self.groups.node().stored_groups().await?.contains(&self.group);
+        let has_log = self.has_log().await?;
         self.with_folder(move |folder| folder.end_deletion(has_log)).await
     }
 

@@ -170,6 +170,32 @@ async fn the_files_of_a_group_go_with_its_log_and_only_with_that() {
     assert_eq!(std::fs::read_dir(folder.parent().unwrap()).unwrap().count(), 0);
 }
 
+#[tokio::test]
+async fn a_new_folder_that_never_got_its_log_is_removed_and_no_other() {
+    let cluster = cluster(1).await;
+    let groups = groups_of::<Sum>(&cluster, 1);
+    let (folder, new) = (groups.folder(ONE), groups.folder(ONE).with_extension("new"));
+    let panics = Opener::in_memory(|| panic!("the application cannot be opened"));
+    groups.open(ONE, groups.options().join(true), panics).await.unwrap_err();
+    assert!(!folder.exists() && !new.exists());
+
+    // A crash before the log was made, and one after.
+    drop(groups.machine(ONE, Opener::in_memory(Sum::default)).await.unwrap());
+    assert!(folder.exists());
+    groups.finish_deletions().await.unwrap();
+    assert!(!folder.exists() && !new.exists());
+    let copy = groups.open(ONE, groups.options().join(true), Opener::in_memory(Sum::default)).await.unwrap();
+    assert!(!new.exists());
+    copy.shutdown().await.unwrap();
+    std::fs::write(&new, "").unwrap();
+    groups.finish_deletions().await.unwrap();
+    assert!(folder.exists() && !new.exists());
+
+    groups.node().force_delete_group(ONE).await.unwrap();
+    groups.finish_deletions().await.unwrap();
+    assert!(folder.exists(), "the log is lost, so the folder may have the only data");
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn a_member_without_a_copy_is_served_and_a_stranger_is_not() {
     const ALIAS: GroupId = GroupId(7);
