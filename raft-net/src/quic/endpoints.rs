@@ -80,7 +80,7 @@ impl Bound {
     }
 }
 
-/// The sockets of a node. See [`QuicTransport::bind_at_each`](crate::QuicTransport::bind_at_each).
+/// The sockets of a node.
 pub(crate) struct Sockets {
     udp: Vec<Bound>,
     tcp: Vec<TcpListener>,

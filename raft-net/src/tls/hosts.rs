@@ -4,14 +4,14 @@
 //! certificate, or share one. So a node that dials first sends a [`Statement`] of who it is. It is believed if:
 //!
 //! 1. The authority has signed its certificate for server use and for client use, and for its host. For a peer that is
-//!    the host of the peer's address here, whatever it states. A node may have [one certificate for each
-//!    use](crate::tls::pair), and then that for server use must name the host.
+//!    the host of the peer's address here, whatever it states. A node may have one certificate for each
+//!    use, and then that for server use must name the host.
 //! 2. It sends from an IP address that the certificate names, or that its host or another name in the certificate
 //!    resolves to.
 //!
 //! The node that dials checks the first rule, too. With a [secret](TlsIdentity::from_secret) in place of certificates,
 //! every node has the same authority and name, and the second rule is off. A node may have
-//! [both](crate::tls::mixed).
+//! both.
 //!
 //! A node has this kind of identity or the other, and takes only connections of its own kind.
 
