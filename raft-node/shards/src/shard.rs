@@ -7,6 +7,7 @@ use raft_core::{LogIndex, Membership};
 use raft_node_api::ShardId;
 use raft_node_replica::groups::verify_elsewhere;
 use raft_node_replica::{Queries, Remote, RemoteChanges, Replica, ReplicaError, Replicated, VerifyError};
+use raft_node_runtime::Raft;
 
 use crate::host::{Host, Phase};
 
@@ -42,7 +43,7 @@ impl<A: Replicated> Shard<A> {
     /// # Errors
     /// As for `submit`.
     pub async fn submit_with_index(&self, command: A::Command) -> Result<(LogIndex, A::Reply), ReplicaError> {
-        let outcome = match self.local().await? {
+        let outcome = match self.usable_copy().await? {
             Some(copy) => copy.submit_with_index(command).await,
             // Boxed, so that the usual future stays small.
             None => Box::pin(self.remote::<(), ()>().submit_with_index(command)).await,
@@ -67,7 +68,7 @@ impl<A: Replicated> Shard<A> {
             return Err(ReplicaError::Refused("queries need `serve_clients` on the builder of each node".to_owned()));
         }
         let mut query = Some(query);
-        if let Some(copy) = self.local().await? {
+        if let Some(copy) = self.usable_copy().await? {
             match copy.read(|state| query.take().map(|query| state.query(query))).await {
                 Ok(Some(answer)) => return Ok(answer),
                 // The copy has been moved away.
@@ -120,6 +121,15 @@ impl<A: Replicated> Shard<A> {
         let entry = map.entry(self.id).map_err(ReplicaError::from)?;
         let client = self.remote.shard(self.id).client();
         verify_elsewhere(self.host.groups.home_router(), &client, &Membership::of_voters(entry.voters())).await
+    }
+
+    /// This node's copy, if commands and queries should go through it.
+    ///
+    /// A copy that knows no leader may have missed its own removal. The map tells the node of that, but only while the home
+    /// group has a leader. Without either leader, the other nodes are asked.
+    async fn usable_copy(&self) -> Result<Option<Replica<A>>, ReplicaError> {
+        let has_leader = |raft: &Raft| raft.leader().borrow().is_some();
+        Ok(self.local().await?.filter(|copy| has_leader(copy.raft()) || has_leader(self.host.home.raft())))
     }
 
     /// This node's copy, if it serves. One that has just started may yet.

@@ -64,6 +64,31 @@ async fn shards_serve_while_the_home_group_has_no_leader_also_after_a_restart() 
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_node_that_has_missed_its_removal_reaches_the_shard_while_the_home_group_has_no_leader() {
+    let mut cluster = start(6).await;
+    let (holders, others) = create(&node(&cluster, NodeId(1)), SHARD, 3).await;
+    let absent = holders[0];
+    until(async || node(&cluster, absent).local(SHARD).is_some()).await;
+    assert_eq!(node(&cluster, absent).shard(SHARD).submit(5).await, Ok(5));
+    cluster.crash(absent).await.unwrap();
+    // All copies move, so that no voter whom the absent node knows can tell it of its removal.
+    for (from, to) in holders.iter().zip(&others) {
+        node(&cluster, *to).move_copy(SHARD, *from, *to).await.unwrap();
+    }
+    let survivors = [others[0], others[1]];
+    until(async || survivors.iter().all(|id| node(&cluster, *id).local(SHARD).is_some())).await;
+    for id in [holders[1], holders[2], others[2]] {
+        cluster.crash(id).await.unwrap();
+    }
+    until(async || survivors.iter().all(|id| node(&cluster, *id).raft().leader().borrow().is_none())).await;
+
+    let returned = cluster.restart(absent).await.unwrap();
+    until(async || returned.local(SHARD).is_some()).await;
+    assert_eq!(returned.shard(SHARD).submit(1).await, Ok(6));
+    assert_eq!(returned.shard(SHARD).query(()).await, Ok(6));
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_leader_that_was_removed_while_cut_off_deletes_its_copy_despite_a_longer_log() {
     let cluster = start(4).await;
     let (holders, others) = create(&node(&cluster, NodeId(1)), SHARD, 3).await;
