@@ -171,6 +171,13 @@ mod tests {
     }
 
     #[test]
+    fn a_folder_of_the_application_is_not_taken_for_that_of_shards() {
+        let dir = tempfile::tempdir().unwrap();
+        fs::create_dir(dir.path().join("groups")).unwrap();
+        assert!(Marker::read(dir.path(), Owner::Replica).is_ok());
+    }
+
+    #[test]
     fn the_version_only_rises_and_a_damaged_file_is_named() {
         let dir = tempfile::tempdir().unwrap();
         let marker = Marker::read(dir.path(), Owner::Replica).unwrap();

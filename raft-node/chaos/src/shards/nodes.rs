@@ -169,9 +169,9 @@ impl<'a> Nodes<'a> {
 
         let groups: BTreeSet<String> = wanted.iter().map(|shard| ShardId(*shard).group(1).to_string()).collect();
         let data_dir = self.processes.borrow().file(id, "data");
-        let folders = names(&data_dir.join("groups"), "")?;
-        differences.extend((&folders - &groups).iter().map(|group| format!("has groups/{group}")));
-        differences.extend((&groups - &folders).iter().map(|group| format!("lacks groups/{group}")));
+        let folders = names(&data_dir.join("raft-groups"), "")?;
+        differences.extend((&folders - &groups).iter().map(|group| format!("has raft-groups/{group}")));
+        differences.extend((&groups - &folders).iter().map(|group| format!("lacks raft-groups/{group}")));
         let snapshots = names(&data_dir.join("snapshots"), "group-")?;
         differences.extend((&snapshots - &groups).iter().map(|group| format!("has snapshots/group-{group}")));
         Ok(differences.iter().map(|difference| format!("node {id} {difference}")).collect())

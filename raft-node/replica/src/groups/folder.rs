@@ -1,4 +1,4 @@
-//! The folder `groups/GROUP`, with the files of one group's application.
+//! The folder `raft-groups/GROUP`, with the files of one group's application.
 //!
 //! It must go exactly when the group's log goes. A state without its log would be taken for that of a later copy, and a log
 //! may be of no use without its state. So the folder is renamed first, and removed after the log. If a crash comes in

@@ -6,8 +6,9 @@ pub const LOG: &str = "log";
 pub const KV: &str = "kv";
 /// The folder of the database of a `DiskApp`.
 pub const STATE: &str = "state";
-/// The folder with the applications' files of the groups beside the home group.
-pub const GROUPS: &str = "groups";
+/// The folder with the applications' files of the groups beside the home group. A repair sets it aside on any node, so its
+/// name must not be one that applications give to their own files.
+pub const GROUPS: &str = "raft-groups";
 /// Says that the state machine is that of a `Replica`, and which version of it the cluster requires.
 pub const REPLICA: &str = "replica";
 /// The same while it is written.

@@ -48,7 +48,7 @@ async fn a_damaged_node_is_repaired_only_when_no_shard_needs_it() {
     };
     let repairs = async { cluster.restart_with_repair(damaged).await.unwrap() };
     let (repaired, ()) = tokio::join!(repairs, leaves_the_shard_first);
-    for folder in ["groups/", "snapshots/group-"] {
+    for folder in ["raft-groups/", "snapshots/group-"] {
         assert!(dir.join(format!("set-aside-1/{folder}{}", lone.group(1))).exists());
     }
     until(async || repaired.local(SHARD).is_some_and(|copy| copy.read_stale(|counter| counter.0) == Ok(5))).await;
