@@ -1,4 +1,4 @@
-//! The calls that the messages of a [`Replica`](crate::Replica) advise.
+//! The calls that the messages of a [`Replica`](crate::Replica), and of a node with shards, advise.
 
 use std::fmt::Display;
 
@@ -22,5 +22,34 @@ impl Advice for ForReplica {
 
     fn verify(&self) -> &'static str {
         "`Replica::verify`"
+    }
+}
+
+pub(crate) struct ForShards;
+
+impl Advice for ForShards {
+    fn add_member(&self, _id: &dyn Display) -> String {
+        "`Shards::add_node`".to_owned()
+    }
+
+    fn remove_member(&self, _id: NodeId) -> String {
+        "`Shards::remove_node`".to_owned()
+    }
+
+    fn replace(&self, id: NodeId) -> String {
+        format!("move its data directory aside, start it with `join(true)`, then {}", self.take_over(id))
+    }
+
+    // A removal would drain the node, for which the cluster may have too few others.
+    fn take_over(&self, _id: NodeId) -> String {
+        "`Shards::replace_node`".to_owned()
+    }
+
+    fn recover(&self) -> &'static str {
+        "`Shards::recover` for a shard, or `ShardsBuilder::survivor_async` for the home group"
+    }
+
+    fn verify(&self) -> &'static str {
+        "`Shard::verify`"
     }
 }

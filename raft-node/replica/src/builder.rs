@@ -12,11 +12,11 @@ use raft_net::{CongestionControl, Limits, PeerIdentity, TlsIdentity};
 use raft_node_cluster::node::{ClusterNode, Repairs, Settings};
 use raft_node_cluster::repair::{Cause, Repair};
 use raft_node_runtime::server::ServiceLimits;
-use raft_node_runtime::{Backup, Builder, Raft, SnapshotPolicy, StartError, Survivor, layout};
+use raft_node_runtime::{Advice, Backup, Builder, Raft, SnapshotPolicy, StartError, Survivor, layout};
 use raft_storage::StoreOptions;
 use tokio::sync::watch;
 
-use super::advice::ForReplica;
+use super::advice::{ForReplica, ForShards};
 use super::app::App;
 use super::checksums::Mode;
 use super::disk::{AppError, DiskApp, OnDisk};
@@ -360,9 +360,13 @@ impl<A: Replicated> ReplicaBuilder<A> {
         let metrics_address = None;
 
         let settings = self.settings.clone();
+        let advice: &dyn Advice = match self.owner() {
+            Owner::Replica => &ForReplica,
+            Owner::Shards => &ForShards,
+        };
         let (mut builder, marker) = blocking(|| self.into_node()).await?;
         let config = builder.config()?;
-        let builder = builder.listen(listen).advice(&ForReplica);
+        let builder = builder.listen(listen).advice(advice);
         let service = host.start(builder, |router| settings.service(router, shared.clone(), state.clone())).await?;
         // Only now is the directory known to be this node's.
         marker.raise(0);

@@ -46,6 +46,11 @@ pub trait Advice: Sync {
         format!("{}, {}", self.remove_member(id), self.join(id))
     }
 
+    /// How a node that waits to be added takes the place of the member with its `id`.
+    fn take_over(&self, id: NodeId) -> String {
+        format!("{}, then {}", self.remove_member(id), self.add_member(&id))
+    }
+
     /// A sentence on what to do if the member `id`, which does not answer, has lost its disk.
     fn if_disk_is_lost(&self, id: NodeId) -> String {
         format!("If its disk is lost: {}.", self.replace(id))

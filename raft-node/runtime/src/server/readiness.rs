@@ -72,11 +72,7 @@ fn refused(status: &Status, standing: &Standing, advice: &dyn Advice) -> Option<
     let is_blank = status.current_term == Term(0) && status.last_log.index == LogIndex::ZERO;
     let lost = |peer: &NodeId| {
         let is_addable = is_joining && advice.keeps_ids();
-        let remedy = if is_addable {
-            format!("{}, then {}", advice.remove_member(id), advice.add_member(&id))
-        } else {
-            advice.replace(id)
-        };
+        let remedy = if is_addable { advice.take_over(id) } else { advice.replace(id) };
         format!(
             "node {peer} knows node {id} with another data directory (is its disk mounted?). If that is lost: {remedy}"
         )

@@ -116,6 +116,15 @@ async fn a_leader_that_was_removed_while_cut_off_deletes_its_copy_despite_a_long
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_node_without_a_majority_advises_calls_of_shards() {
+    let mut cluster = start(2).await;
+    cluster.crash(NodeId(2)).await.unwrap();
+    let left = node(&cluster, NodeId(1));
+    let advises = |why: String| why.contains("`ShardsBuilder::survivor_async`");
+    until(async || left.raft().not_ready().await.unwrap().is_some_and(advises)).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_wiped_founder_joins_its_shards() {
     let mut cluster = start(3).await;
     let first = node(&cluster, NodeId(1));
