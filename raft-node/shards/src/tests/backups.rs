@@ -3,6 +3,7 @@
 use std::fs;
 
 use super::*;
+use crate::placement::MAX_MOVES;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_cluster_grows_under_load_drains_a_node_and_is_restored_on_fewer() {
@@ -78,4 +79,40 @@ async fn a_restored_shard_serves_only_with_all_its_copies() {
     restored.await.unwrap().unwrap();
     assert_eq!(first.placement().await.unwrap().shards[&SHARD].voters.len(), 3);
     assert_eq!(first.shard(SHARD).submit(1).await, Ok(6));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_restore_is_finished_after_a_crash_of_its_node() {
+    let dir = tempfile::tempdir().unwrap();
+    let backup = dir.path().join("backup");
+    // One more than a restore founds at a time.
+    let last = ShardId(MAX_MOVES as u32);
+    let shards = || (0..=last.0).map(ShardId);
+    let former = start(1).await;
+    let only = node(&former, NodeId(1));
+    for shard in shards() {
+        only.create(shard, 1).await.unwrap();
+        only.shard(shard).submit(shard.0.into()).await.unwrap();
+    }
+    only.back_up(&backup).await.unwrap();
+
+    // Without this node no shard gets all its copies, so the last one is not begun.
+    let mut cluster = start(3).await;
+    cluster.crash(NodeId(3)).await.unwrap();
+    let first = node(&cluster, NodeId(1));
+    tokio::select! {
+        outcome = first.restore_with_copies(&backup, 3) => panic!("{outcome:?}"),
+        () = until(async || first.host.map().shards.len() == MAX_MOVES) => {}
+    }
+    // As if the crash came after the last shard was founded on the disk, and before the map heard of that.
+    let unlisted = last.group(first.host.map().reserved_generation);
+    first.host.groups.node().restore_group(unlisted, &backup.join(format!("shard-{last}"))).await.unwrap();
+    let first = cluster.restart(NodeId(1)).await.unwrap();
+    cluster.restart(NodeId(3)).await.unwrap();
+    assert_refused(first.create(last, 3).await, "restore");
+
+    first.restore_with_copies(&backup, 3).await.unwrap();
+    for shard in shards() {
+        assert_eq!(first.shard(shard).submit(100).await, Ok(u64::from(shard.0) + 100));
+    }
 }

@@ -4,6 +4,7 @@ use futures_util::FutureExt;
 use raft_core::{MembershipChange, Role};
 
 use super::*;
+use crate::Trouble;
 use crate::copies::CopyState;
 use crate::map::Command;
 
@@ -20,6 +21,7 @@ async fn a_move_outlasts_its_caller_and_a_crash_of_all_nodes() {
         outcome = caller.move_copy(SHARD, from, to) => panic!("{outcome:?}"),
         () = until(async || caller.placement().await.unwrap().shards[&SHARD].wanted.contains(&to)) => {}
     }
+    until(async || matches!(caller.troubles()[..], [(SHARD, Trouble::StuckMove { .. })])).await;
     for id in holders {
         cluster.crash(id).await.unwrap();
     }
@@ -154,6 +156,7 @@ async fn a_copy_that_the_map_lacks_is_kept_served_and_reported() {
     let other = node(&cluster, NodeId(2));
     until(async || other.placement().await.unwrap().nodes[&NodeId(1)].unlisted.contains(&SHARD)).await;
     assert_eq!(other.shard(SHARD).submit(1).await, Ok(6));
+    until(async || holder.troubles() == [(SHARD, Trouble::Unlisted)]).await;
     assert_refused(other.create(SHARD, 1).await, "which the map lacks");
     other.delete(SHARD).await.unwrap();
     until(async || holder.local_shards().is_empty()).await;
