@@ -38,7 +38,7 @@ impl Machine {
     pub(crate) fn find_out(data_dir: &Path) -> Self {
         let cpu = |name| Some(CpuInfo::current().ok()?.get_field(0, name)?.to_owned());
         let release = rustix::system::uname().release().to_string_lossy().into_owned();
-        let mounts = Process::myself().and_then(|own| own.mountinfo()).map(|all| all.0).unwrap_or_default();
+        let mounts = Process::myself().and_then(|own| own.mountinfo()).map_or_default(|all| all.0);
         let real = data_dir.canonicalize().unwrap_or_else(|_| data_dir.to_owned());
         let unknown = || "unknown".to_owned();
         Machine {

@@ -115,7 +115,7 @@ pub(crate) fn run(arguments: &[String]) -> Result {
             for fetch in output.fetches {
                 let holder = log.segments.iter().find(|segment| segment.get(fetch.first).is_some());
                 let wanted = holder.and_then(|segment| segment.slice(fetch.first, fetch.last));
-                let entries = wanted.map(|segment| segment.prefix(fetch.max_bytes).into()).unwrap_or_default();
+                let entries = wanted.map_or_default(|segment| segment.prefix(fetch.max_bytes).into());
                 raft.step(now(), Input::Fetched { id: fetch.id, entries });
             }
             if let Some(last) = output.apply.iter().last() {

@@ -95,7 +95,7 @@ impl Writer {
             hard_state,
             log_start: None,
             truncate_from: truncate.then_some(LogIndex(first)),
-            entries: entries.map(Entries::from).unwrap_or_default(),
+            entries: entries.map_or_default(Entries::from),
         };
         (self.group, write)
     }
@@ -449,7 +449,7 @@ fn bad_writes_poison<F: Factory>(factory: &mut F) {
 }
 
 fn one(index: u64, term: u64) -> Entries {
-    Segment::pack(LogIndex(index), Term(term), EntryKind::Command, &[b"x"]).map(Entries::from).unwrap_or_default()
+    Segment::pack(LogIndex(index), Term(term), EntryKind::Command, &[b"x"]).map_or_default(Entries::from)
 }
 
 fn readers_run_beside_the_writer<F: Factory>(factory: &mut F) {

@@ -112,7 +112,7 @@ mod tests {
     }
 
     fn write(truncate_from: Option<u64>, segment: Option<Segment>) -> Write {
-        let entries = segment.map(Entries::from).unwrap_or_default();
+        let entries = segment.map_or_default(Entries::from);
         Write {
             seq: WriteSeq(1),
             hard_state: None,

@@ -352,11 +352,11 @@ impl StorageReader for MemoryReader {
     ) -> Result<Entries, StorageError> {
         let mut found = Found::new(group, first, last, max_bytes);
         let live = self.live.lock();
-        let start = live.get(&group).map(|image| image.start.index).unwrap_or_default();
+        let start = live.get(&group).map_or_default(|image| image.start.index);
         if first <= start {
             return Ok(found.entries);
         }
-        let segments = live.get(&group).map(|image| image.segments.as_slice()).unwrap_or_default();
+        let segments = live.get(&group).map_or_default(|image| image.segments.as_slice());
         let from = segments.partition_point(|segment| segment.last_index() < first);
         for segment in &segments[from..] {
             if !found.take(segment)? {

@@ -67,7 +67,7 @@ pub(crate) fn run(args: &Args) -> Result<()> {
     if suites.iter().all(|suite| suite.passed == 0) {
         bail!(
             "no test ran{}",
-            args.filter.as_ref().map(|filter| format!(": none has `{filter}` in its name")).unwrap_or_default()
+            args.filter.as_ref().map_or_default(|filter| format!(": none has `{filter}` in its name"))
         );
     }
     further

@@ -28,7 +28,7 @@ fn faults(text: &str, read: impl Fn(&str) -> Option<String>) -> Vec<String> {
     let mut faults = Vec::new();
     for line in text.lines() {
         let parts: Vec<&str> = line.split('`').collect();
-        for pair in parts[1..].chunks_exact(2) {
+        for pair in parts[1..].as_chunks::<2>().0 {
             let name = pair[0];
             let Some((path, _)) = pair[1].strip_prefix("](").and_then(|link| link.split_once(')')) else {
                 if line.starts_with('|') {

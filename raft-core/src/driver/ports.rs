@@ -44,7 +44,7 @@ pub trait Ports {
 #[non_exhaustive]
 pub enum RequestError {
     /// This node does not lead. Nothing happened: ask `hint`, or the others.
-    #[error("not the leader{}", hint.map(|id| format!("; node {id} is")).unwrap_or_default())]
+    #[error("not the leader{}", hint.map_or_default(|id| format!("; node {id} is")))]
     NotLeader {
         /// The leader of the current term, if it is known.
         hint: Option<NodeId>,

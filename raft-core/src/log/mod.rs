@@ -291,7 +291,7 @@ impl Log {
     pub(crate) fn whole_segment(&self, from: LogIndex, to: LogIndex, max_bytes: usize) -> Option<&Segment> {
         let newest = self.cache.back()?;
         let segment = if newest.first_index() == from {
-            Some(newest).filter(|_| self.last <= to)
+            (self.last <= to).then_some(newest)
         } else {
             self.cache.before_back().filter(|older| older.first_index() == from && older.last_index() == to)
         };

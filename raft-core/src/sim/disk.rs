@@ -442,7 +442,7 @@ mod tests {
             hard_state: Some(HardState { current_term: Term(term), voted_for: None }),
             log_start: None,
             truncate_from: truncate.map(LogIndex),
-            entries: segment.map(Entries::from).unwrap_or_default(),
+            entries: segment.map_or_default(Entries::from),
         }
     }
 

@@ -83,7 +83,7 @@ impl Members {
     /// The disk contents of the server that `membership` means by `id`; the last ones, if that disk is lost.
     fn image<'d>(&'d self, membership: &Membership, id: NodeId, disks: &[&'d Disk]) -> Option<&'d Image> {
         self.grave(membership, id)
-            .or_else(|| Some(disk_of(disks, id)?.durable()).filter(|_| self.means(membership, id)))
+            .or_else(|| disk_of(disks, id).filter(|_| self.means(membership, id)).map(Disk::durable))
     }
 
     /// The last disk contents of the server that `membership` means by `id`; `None` if that disk is not lost.

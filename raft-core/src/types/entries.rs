@@ -415,7 +415,7 @@ impl Entries {
     /// The bytes are not what was packed: refuse the record or the frame that they came in.
     #[inline]
     pub fn unpack(first: LogIndex, buf: Bytes) -> Result<Entries, EntryError> {
-        Ok(Segment::unpack(first, buf)?.map(Entries::from).unwrap_or_default())
+        Ok(Segment::unpack(first, buf)?.map_or_default(Entries::from))
     }
 
     /// Appends a segment.

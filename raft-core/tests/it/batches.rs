@@ -115,7 +115,7 @@ impl Load {
 
     /// Time of the next event, or `end` if there is none.
     fn next(&self, end: Instant) -> Instant {
-        let own = Some(self.own.0).filter(|_| !self.own.1.is_empty() || !self.told.writes.is_empty());
+        let own = (!self.own.1.is_empty() || !self.told.writes.is_empty()).then_some(self.own.0);
         let other = self.brought.front().map(|(at, _)| self.other.max(*at));
         let next = [self.asks.first().map(|ask| ask.0), self.acks.first().map(|ack| ack.0), own, other];
         next.into_iter().flatten().min().unwrap_or(end).min(self.timer()).max(self.now)

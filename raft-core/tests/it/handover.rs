@@ -441,14 +441,14 @@ fn an_election_has_not_failed_before_its_requests_have_left() {
     let mut server = Server::with(Config { max_write_stall: Some(Duration::from_mins(1)), ..config() }, 3);
     server.quick_disk = false;
     server.time_out();
-    assert!(server.pass(2000).is_empty());
+    assert_eq!(server.pass(2000), []);
     assert_eq!((server.term(), server.raft.status().role), (1, Role::Candidate));
     let sent = server.persist();
     assert_eq!(sent.len(), 2, "now they leave");
     assert!(server.raft.deadline() >= server.now + Duration::from_millis(300), "and have all the time there is");
     server.receive(2, 1, vote(1, true));
     assert!(server.raft.is_leader());
-    assert!(appends(&server.pass(1), 2).is_empty());
+    assert_eq!(appends(&server.pass(1), 2), []);
 }
 
 /// A node that stopped gave all of its idle groups to the node with the highest id.

@@ -36,7 +36,7 @@ fn the_next_append_carries_the_news_and_nothing_else_is_sent() {
             assert!(answer(&mut leader, follower, &sent).is_empty(), "entry {index}");
         }
         assert_eq!((leader.commit(), leader.applied.len() as u64), (index, index), "the leader does not wait");
-        assert!(leader.pass(1).is_empty());
+        assert_eq!(leader.pass(1), []);
     }
 }
 
@@ -44,11 +44,11 @@ fn the_next_append_carries_the_news_and_nothing_else_is_sent() {
 fn without_an_append_they_go_by_themselves_once_and_in_time() {
     let mut leader = leader(2);
     let (_, sent) = leader.propose(&["x"]);
-    assert!(answer(&mut leader, 2, &sent).is_empty());
+    assert_eq!(answer(&mut leader, 2, &sent), []);
     assert_eq!(leader.commit(), 1);
     let committed_at = leader.now;
     leader.pass(1);
-    assert!(answer(&mut leader, 3, &sent).is_empty());
+    assert_eq!(answer(&mut leader, 3, &sent), []);
     assert_eq!(leader.raft.deadline(), committed_at + Duration::from_millis(2), "counted from the first");
     let sent = leader.pass(1);
     assert_eq!((news(&sent, 2), news(&sent, 3)), (vec![1], vec![1]));
@@ -66,7 +66,7 @@ fn groups_with_aligned_timers_send_theirs_at_the_same_moment() {
         let begin = leader.now.0.next_multiple_of(STEP);
         leader.now = Instant(begin + offset);
         let (_, sent) = leader.propose(&["x"]);
-        assert!(answer(&mut leader, 2, &sent).is_empty());
+        assert_eq!(answer(&mut leader, 2, &sent), []);
         assert_eq!(leader.raft.deadline(), Instant(begin + STEP));
         assert_eq!(news(&leader.pass(10), 2), [1]);
     }
@@ -79,7 +79,7 @@ fn a_follower_that_still_has_something_under_way_is_told_when_it_has_answered() 
     answer(&mut leader, 2, &sent);
     let later = leader.pass(2);
     assert_eq!((news(&later, 2), news(&later, 3)), (vec![1], vec![]));
-    assert!(answer(&mut leader, 3, &sent).is_empty());
+    assert_eq!(answer(&mut leader, 3, &sent), []);
     let later = leader.pass(2);
     assert_eq!((news(&later, 2), news(&later, 3)), (vec![], vec![1]));
 }

@@ -236,7 +236,7 @@ fn rule_07_every_message_carries_what_its_receiver_needs() {
     leader.propose(&["x"]);
     acknowledge(&mut leader, 2, 1);
     let (_, sent) = leader.propose(&["y"]);
-    assert!(!appends(&sent, 2).is_empty());
+    assert_ne!(appends(&sent, 2), []);
     assert!(appends(&sent, 2).iter().all(|append| append.leader_commit == LogIndex(1)), "{sent:?}");
     let sent = leader.pass(100);
     let told = to(&sent, 2).into_iter().find_map(|body| match body {

@@ -378,7 +378,7 @@ pub(crate) async fn keep_knocking(shared: Arc<Shared>, link: Arc<Link>) {
 /// Knocks over TCP whenever UDP loses too many of this node's packets. The peer cannot see that loss, and only the peer can
 /// replace the connection. Never returns.
 async fn ask_for_tcp(shared: &Shared, link: &Link) {
-    for attempt in 0.. {
+    for attempt in 0..=usize::MAX {
         loss::until_lossy(link).await;
         let dial = Dial { fallback: Fallback::AtOnce, ..shared.dial(link) };
         if let Err(error) = knock(shared, link, dial, attempt).await {
@@ -390,7 +390,7 @@ async fn ask_for_tcp(shared: &Shared, link: &Link) {
 /// Knocks after `wait`, and then with pauses, at one address after the other.
 async fn knock_again_and_again(shared: &Shared, link: &Link, mut wait: Duration) {
     let (min, max) = (shared.limits.dial_backoff_min, shared.limits.dial_backoff_max);
-    for attempt in 0.. {
+    for attempt in 0..=usize::MAX {
         tokio::time::sleep(wait).await;
         wait = (max + backoff(min, max, HOPELESS)) / 2;
         if link.connection().is_some() {

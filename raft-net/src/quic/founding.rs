@@ -82,7 +82,7 @@ impl Foundings {
 
     /// What this node states, as it changes.
     pub fn own(&self) -> watch::Receiver<Stated> {
-        self.0.upgrade().map(|shared| shared.founding.own.clone()).unwrap_or_default().subscribe()
+        self.0.upgrade().map_or_default(|shared| shared.founding.own.clone()).subscribe()
     }
 
     /// What a peer states; `None` if it is not connected.
@@ -92,7 +92,7 @@ impl Foundings {
 
     /// The nodes of other foundings that have called lately, each with an explanation.
     pub fn refused(&self) -> BTreeMap<NodeId, String> {
-        let refused = self.0.upgrade().map(|shared| shared.founding.refused.lock().clone()).unwrap_or_default();
+        let refused = self.0.upgrade().map_or_default(|shared| shared.founding.refused.lock().clone());
         let recent = refused.into_iter().filter(|(_, (_, at))| at.elapsed() < REPORTED_FOR);
         recent.map(|(node, (why, _))| (node, why)).collect()
     }

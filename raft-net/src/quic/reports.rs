@@ -65,7 +65,7 @@ impl Reports {
     /// The traffic with each peer.
     #[doc(hidden)]
     pub fn traffic(&self) -> BTreeMap<NodeId, PeerTraffic> {
-        let links = self.shared.upgrade().map(|shared| shared.links.lock().clone()).unwrap_or_default();
+        let links = self.shared.upgrade().map_or_default(|shared| shared.links.lock().clone());
         let traffic = |link: Arc<Link>| PeerTraffic {
             sent_bytes: link.sent_bytes.load(Relaxed),
             received_bytes: link.received_bytes.load(Relaxed),
@@ -123,7 +123,7 @@ impl Reports {
     /// Sends `own`, which must fit into a packet (1000 bytes do), to all peers that are connected. Returns these peers,
     /// each with the last report that has come on its connection, if any has. Never waits.
     pub fn exchange(&self, own: &Bytes) -> BTreeMap<NodeId, Option<Bytes>> {
-        let connected = self.shared.upgrade().map(|shared| connected(&shared)).unwrap_or_default();
+        let connected = self.shared.upgrade().map_or_default(|shared| connected(&shared));
         let own = Bytes::from([&[self.topic], &own[..]].concat());
         for connection in connected.values() {
             // Fails if the peer takes no datagrams, or has just gone.
@@ -157,13 +157,13 @@ impl Reports {
 
     /// The peers that are connected.
     pub fn connected_peers(&self) -> BTreeSet<NodeId> {
-        self.shared.upgrade().map(|shared| connected(&shared)).unwrap_or_default().into_keys().collect()
+        self.shared.upgrade().map_or_default(|shared| connected(&shared)).into_keys().collect()
     }
 
     /// The peers that are connected, and speak this protocol or a newer one.
     #[doc(hidden)]
     pub fn peers_speaking(&self, protocol: Protocol) -> BTreeSet<NodeId> {
-        let connected = self.shared.upgrade().map(|shared| connected(&shared)).unwrap_or_default();
+        let connected = self.shared.upgrade().map_or_default(|shared| connected(&shared));
         connected.into_iter().filter(|(_, connection)| speaks(connection, protocol)).map(|(peer, _)| peer).collect()
     }
 }

@@ -28,7 +28,7 @@ const MAX_BYTES_WITH_PROOF: usize = 32 << 10;
 
 /// The certificates that the other end has shown, its own first.
 pub(crate) fn chain(connection: &Connection) -> Vec<CertificateDer<'static>> {
-    connection.peer_identity().and_then(|identity| identity.downcast().ok()).map(|chain| *chain).unwrap_or_default()
+    connection.peer_identity().and_then(|identity| identity.downcast().ok()).map_or_default(|chain| *chain)
 }
 
 /// Sends a short `value` as a stream of its own. If the connection is lost, its next use tells why.
@@ -142,7 +142,7 @@ pub(crate) async fn secret_refused(mut tls: watch::Receiver<TlsIdentity>, shown:
 pub(crate) fn check_addressee(hosts: &Hosts, caller: &Statement, to: NodeId) -> Result<(), Misdirected> {
     let own = &hosts.holder;
     if caller.cluster != own.cluster {
-        let why = own.other_cluster.as_ref().map(|explain| format!(": {}", explain(caller))).unwrap_or_default();
+        let why = own.other_cluster.as_ref().map_or_default(|explain| format!(": {}", explain(caller)));
         let Statement { cluster, address, .. } = caller;
         return Err(Misdirected::Cluster(format!(
             "{address} is of the cluster {cluster}, not of {}{why}",

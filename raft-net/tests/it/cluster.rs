@@ -16,7 +16,7 @@ async fn everybody_hears_everybody() {
         let mut messages: Vec<_> =
             others.flat_map(|to| [heartbeat(from, to, 10 * from), append(from, to, from, 2000)]).collect();
         nodes[from as usize - 1].transport.send(GroupId::FIRST, &mut messages);
-        assert!(messages.is_empty());
+        assert_eq!(messages, []);
     }
     for to in 1..=3u64 {
         let node = &mut nodes[to as usize - 1];

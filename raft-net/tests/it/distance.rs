@@ -104,5 +104,5 @@ async fn a_probe_does_not_overtake_the_entries_before_it() {
     }
     let sent = [append(1, 2, 1, 1 << 20), probe];
     sent.iter().for_each(|message| nodes[0].send(message.clone()));
-    assert!(nodes[1].messages(2).await == sent);
+    assert!(nodes[1].messages(2).await == sent, "the contents differ");
 }

@@ -102,7 +102,7 @@ async fn nodes_fall_back_to_tcp_and_exchange_large_messages() {
     for message in &large {
         one.send(message.clone());
     }
-    assert!(two.messages(large.len()).await == large);
+    assert!(two.messages(large.len()).await == large, "the contents differ");
     two.send(heartbeat(2, 1, 5));
     assert_eq!(one.messages(1).await, [heartbeat(2, 1, 5)]);
 }

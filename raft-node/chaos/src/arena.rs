@@ -496,10 +496,13 @@ mod tests {
         let content =
             |revision, value| -> Content { [("a".to_owned(), (1, 1)), ("b".to_owned(), (revision, value))].into() };
         let of = |other| BTreeMap::from([(NodeId(1), content(5, 7)), (NodeId(2), other)]);
-        assert!(differences(&of(content(5, 7))).is_empty());
-        assert!(!differences(&of(content(6, 7))).is_empty());
-        assert!(!differences(&of(content(5, 8))).is_empty());
-        assert!(!differences(&of(Content::new())).is_empty());
-        assert!(!differences(&BTreeMap::from([(NodeId(1), Content::new()), (NodeId(2), content(5, 7))])).is_empty());
+        assert_eq!(differences(&of(content(5, 7))), [] as [String; 0]);
+        assert_ne!(differences(&of(content(6, 7))), [] as [String; 0]);
+        assert_ne!(differences(&of(content(5, 8))), [] as [String; 0]);
+        assert_ne!(differences(&of(Content::new())), [] as [String; 0]);
+        assert_ne!(
+            differences(&BTreeMap::from([(NodeId(1), Content::new()), (NodeId(2), content(5, 7))])),
+            [] as [String; 0]
+        );
     }
 }

@@ -122,7 +122,7 @@ impl Cluster {
         // Each cluster has nodes of both engines.
         let engine = if id.0.is_multiple_of(2) { "journal" } else { "rocksdb" };
         let listen = self.processes.addresses.get(&id.0).filter(|_| self.etcd);
-        let etcd = listen.map(|listen| format!("[etcd]\nlisten = \"{listen}\"\ninsecure = true\n")).unwrap_or_default();
+        let etcd = listen.map_or_default(|listen| format!("[etcd]\nlisten = \"{listen}\"\ninsecure = true\n"));
         self.processes.configure(id.0, peers, &format!("{}{etcd}[storage]\nengine = \"{engine}\"\n", self.more))
     }
 

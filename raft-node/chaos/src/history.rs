@@ -325,8 +325,8 @@ mod tests {
             in_doubt: [entry("c", 3)].into(),
             refused: ["d".to_owned()].into(),
         };
-        assert!(ledger.check(&[entry("a", 1), entry("b", 2)].into()).is_empty());
-        assert!(ledger.check(&[entry("a", 1), entry("b", 2), entry("c", 3)].into()).is_empty());
+        assert_eq!(ledger.check(&[entry("a", 1), entry("b", 2)].into()), [] as [String; 0]);
+        assert_eq!(ledger.check(&[entry("a", 1), entry("b", 2), entry("c", 3)].into()), [] as [String; 0]);
         for wrong in [
             vec![entry("a", 1)],
             vec![entry("a", 1), entry("b", 3)],

@@ -82,7 +82,7 @@ impl Monitor {
     pub(crate) fn members(&self) -> Vec<NodeId> {
         let known = self.known();
         let newest = known.now.values().max_by_key(|s| (s.term, s.role == "leader", s.membership_index));
-        let members = newest.map(|status| status.members.keys().copied().collect::<Vec<_>>()).unwrap_or_default();
+        let members = newest.map_or_default(|status| status.members.keys().copied().collect::<Vec<_>>());
         if members.is_empty() { known.members.iter().copied().collect() } else { members }
     }
 
@@ -246,7 +246,7 @@ mod tests {
         known.learn(NodeId(2), Some(status(2, "leader", 4)));
         known.learn(NodeId(1), None);
         known.learn(NodeId(1), Some(status(1, "follower", 4)));
-        assert!(known.violations.is_empty());
+        assert_eq!(known.violations, [] as [String; 0]);
         known.learn(NodeId(1), Some(status(1, "leader", 4)));
         assert_eq!(known.violations.len(), 1);
     }

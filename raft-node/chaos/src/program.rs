@@ -208,7 +208,7 @@ async fn torment(args: &Args, seed: u64, dir: &Path) -> Result<Report> {
         None => std::env::current_exe()?.with_file_name("raft-node"),
     };
     if matches!(args.scenario, Some(Scenario::EtcdMembers | Scenario::Operator)) {
-        let timeout = args.election_timeout.map(|millis| format!("--election-timeout {millis}")).unwrap_or_default();
+        let timeout = args.election_timeout.map_or_default(|millis| format!("--election-timeout {millis}"));
         let flags = format!("--log-level {} {timeout}", args.log_level);
         if args.scenario == Some(Scenario::Operator) {
             return operator::run(

@@ -492,8 +492,8 @@ async fn make_leader(arena: &mut Arena, node: NodeId, wanted: bool) -> Result<()
 async fn write_much(client: Client) {
     let mut value = b"1:".to_vec();
     value.resize(256 << 10, b'x');
-    for n in 0u64.. {
+    for n in (0..8).cycle() {
         // This fails if the full disk is the leader's. Then another node will lead.
-        let _ = client.put(format!("bulk/{}", n % 8).as_bytes(), &value).await;
+        let _ = client.put(format!("bulk/{n}").as_bytes(), &value).await;
     }
 }

@@ -231,7 +231,7 @@ impl Attempts<'_> {
     /// Offers a command to each node of the [detour](Router::set_detour). Without one, the attempt ends with `miss`.
     async fn ask_on_detour(&self, request: &Request, mut miss: Miss) -> Result<Bytes, Miss> {
         let detour = self.router.detour.get().filter(|_| matches!(request, Request::Write { .. }));
-        for node in detour.map(|nodes| nodes()).unwrap_or_default() {
+        for node in detour.map_or_default(|nodes| nodes()) {
             match judge(node, self.router.forwarder.ask(node, request, self.end).await) {
                 Err(other @ (Miss::NotLeader(_) | Miss::Stopping(_) | Miss::NotSent(..))) => miss = other,
                 outcome => return outcome,

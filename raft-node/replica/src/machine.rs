@@ -308,7 +308,7 @@ fn carry_out<A: Application>(
         }
         Entry::Checksum(id) => {
             let value = shared.checksums.request(app, id, index, &shared.work);
-            Ok(value.map(|value| value.to_le_bytes().to_vec()).unwrap_or_default())
+            Ok(value.map_or_default(|value| value.to_le_bytes().to_vec()))
         }
         Entry::Tick => advance_time(app, index, progress.time).map(|()| Vec::new()),
         // The claim of a session, or bytes from the `Raft` handle. No version of the program takes them for a command.

@@ -38,7 +38,7 @@ pub(super) fn split(payload: &[u8]) -> (Option<Duration>, &[u8]) {
 
 /// What a snapshot begins with. Without a time that is nothing, so that older libraries read the snapshot.
 pub(super) fn snapshot_head(time: Option<Duration>) -> Vec<u8> {
-    time.map(|time| [&SNAPSHOT_HEAD[..], &nanos(time).to_le_bytes()].concat()).unwrap_or_default()
+    time.map_or_default(|time| [&SNAPSHOT_HEAD[..], &nanos(time).to_le_bytes()].concat())
 }
 
 /// The time of a snapshot, if it has one, and the rest of the snapshot.

@@ -241,7 +241,7 @@ impl Raft {
         {
             return Err(ChangeError::Silent(id).into());
         }
-        let name = members.get(&id).map(|member| member.name.clone()).unwrap_or_default();
+        let name = members.get(&id).map_or_default(|member| member.name.clone());
         let info = Some(MemberInfo { address: address.to_owned(), name });
         let goal = Goal { id, identity: Some(identity), info, votes: true, in_place_of: None };
         for step in goal.steps(&members).map_err(|_| ChangeError::OtherIdentity(id))? {
@@ -363,7 +363,7 @@ impl Raft {
     /// The founding ids of this node and its peers. With a transport of the user's there are none.
     #[doc(hidden)]
     pub fn foundings(&self) -> Foundings {
-        self.reports().map(Reports::foundings).unwrap_or_default()
+        self.reports().map_or_default(Reports::foundings)
     }
 
     /// Which commands a message about this node has to name.

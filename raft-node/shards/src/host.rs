@@ -73,7 +73,7 @@ impl<A: Replicated> Host<A> {
 
     /// This node, and those that are connected to it.
     pub(crate) fn connected(&self) -> BTreeSet<NodeId> {
-        let mut nodes = self.home.raft().reports().map(Reports::connected_peers).unwrap_or_default();
+        let mut nodes = self.home.raft().reports().map_or_default(Reports::connected_peers);
         nodes.insert(self.own.id);
         nodes
     }

@@ -79,8 +79,8 @@ impl ShardPlacement {
         ShardPlacement {
             generation: entry.generation,
             wanted: entry.wanted.clone(),
-            voters: members.map(|members| members.voters.clone()).unwrap_or_default(),
-            learners: members.map(|members| members.learners.clone()).unwrap_or_default(),
+            voters: members.map_or_default(|members| members.voters.clone()),
+            learners: members.map_or_default(|members| members.learners.clone()),
         }
     }
 }

@@ -26,7 +26,7 @@ pub(crate) fn lead_on<A: Replicated>(host: &Arc<Host<A>>, shard: ShardId, copy: 
     host.groups.set_detour(copy, move || {
         let Some(host) = weak.upgrade().filter(|host| !host.has_stopped()) else { return Vec::new() };
         // Also this node, to which the shard may have returned.
-        host.map().shards.get(&shard).map(|entry| entry.holders().collect()).unwrap_or_default()
+        host.map().shards.get(&shard).map_or_default(|entry| entry.holders().collect())
     });
 }
 

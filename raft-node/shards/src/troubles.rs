@@ -167,7 +167,7 @@ mod monitored {
         }
 
         fn copies(&self) -> Vec<Raft> {
-            let all = self.host.upgrade().map(|host| host.copies.all()).unwrap_or_default();
+            let all = self.host.upgrade().map_or_default(|host| host.copies.all());
             let running =
                 |(_, state)| if let CopyState::<A>::Open(copy) = state { Some(copy.raft().clone()) } else { None };
             all.into_iter().filter_map(running).collect()

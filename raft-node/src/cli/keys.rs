@@ -91,10 +91,9 @@ pub(super) fn cas(args: &CasArgs) -> Result<Done> {
 pub(super) fn scan(args: &ScanArgs) -> Result<Done> {
     let (start, end) = match &args.prefix {
         Some(prefix) => (bytes(prefix).to_vec(), end_of_prefix(bytes(prefix))),
-        None => (
-            args.start.as_deref().map(bytes).unwrap_or_default().to_vec(),
-            args.end.as_deref().map(|end| bytes(end).to_vec()),
-        ),
+        None => {
+            (args.start.as_deref().map_or_default(bytes).to_vec(), args.end.as_deref().map(|end| bytes(end).to_vec()))
+        }
     };
     with_client(&args.client, false, async |client| {
         let page = scan_pages(&client, start, end.as_deref(), args).await?;

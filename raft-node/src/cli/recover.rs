@@ -82,9 +82,9 @@ pub(super) fn run(args: &RecoverArgs) -> Result<Done> {
         (true, true) => format!("Node {id} is the only voter now. Start it, and add others:\n{}", others(&status)),
         (true, false) => format!("{}\nNothing was changed. With --force it is done.", outlook(&status)),
     };
-    let revision = revision.map(|revision| format!("The revision is {revision} now.\n")).unwrap_or_default();
+    let revision = revision.map_or_default(|revision| format!("The revision is {revision} now.\n"));
     let auth = if args.disable_auth && args.force { "Authentication is off now.\n" } else { "" };
-    let shortfall = shortfall.map(|shortfall| format!("Warning: {shortfall}.\n")).unwrap_or_default();
+    let shortfall = shortfall.map_or_default(|shortfall| format!("Warning: {shortfall}.\n"));
     output::text(&format!("{}\n{shortfall}{revision}{auth}{outcome}", describe(&status, &dir)))?;
     Ok(done)
 }

@@ -80,7 +80,7 @@ fn told(args: &BackupArgs, backup: &Backup, revision: Option<i64>, next: &str) -
         output::json(&document)?;
     } else {
         let file = args.file.display();
-        let revision = revision.map(|revision| format!("; the revision is {revision}")).unwrap_or_default();
+        let revision = revision.map_or_default(|revision| format!("; the revision is {revision}"));
         output::text(&format!(
             "{file}: {bytes} bytes, everything up to entry {} of term {}{revision}\n{next}",
             last.index, last.term

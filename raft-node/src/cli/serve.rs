@@ -35,7 +35,7 @@ pub(super) fn run(args: ServeArgs) -> Result<Done> {
     let settings = Settings::read(file.as_deref())?;
     let config = settings.config(overrides)?;
     filter(&config.log.level).with_context(|| {
-        let file = file.as_ref().map(|file| format!("{}, ", file.display())).unwrap_or_default();
+        let file = file.as_ref().map_or_default(|file| format!("{}, ", file.display()));
         format!("{file}RAFT_NODE_LOG_LEVEL, or --log-level")
     })?;
     if let Some(file) = file.as_ref().filter(|_| !join) {

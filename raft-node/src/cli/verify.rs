@@ -150,7 +150,7 @@ mod tests {
     fn it_passes_only_if_all_members_agree() {
         let said = |values: [Option<u64>; 3]| {
             let found = values.map(|value| value.map(|value| (9, value)).ok_or_else(String::new));
-            judge(&(1..).map(NodeId).zip(found).collect()).err().map(|error| error.to_string()).unwrap_or_default()
+            judge(&(1..).map(NodeId).zip(found).collect()).err().map_or_default(|error| error.to_string())
         };
         assert_eq!(said([Some(5); 3]), "");
         assert_eq!(said([Some(5), Some(6), Some(5)]), "the stores differ: node 2 against node 1, 3");

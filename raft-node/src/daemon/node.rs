@@ -255,7 +255,7 @@ fn builder(config: &NodeConfig, store: KvStore) -> Result<Builder<KvStore>> {
         .scrub(config.scrub_bytes_per_second, config.scrub_pause)
         .scrub_also(scrub)
         .listen(config.listen)
-        .listen_at_each(drop_in.map(|drop_in| drop_in.peer_listeners.clone()).unwrap_or_default())
+        .listen_at_each(drop_in.map_or_default(|drop_in| drop_in.peer_listeners.clone()))
         .net_settings(config.net_settings())
         .peers(config.peers.clone())
         .name(config.name.clone())

@@ -27,7 +27,7 @@ pub(super) fn read(config: &NodeConfig) -> Result<Option<PeerSchemes>> {
     let (cluster, schemes): (String, PeerSchemes) = small_file::decode(FORMAT, &bytes).with_context(|| {
         format!("{} is damaged, or from a newer version: delete it, and the node writes it anew", path.display())
     })?;
-    Ok(Some(schemes).filter(|_| cluster == config.cluster))
+    Ok((cluster == config.cluster).then_some(schemes))
 }
 
 pub(super) fn write(config: &NodeConfig, schemes: &PeerSchemes) -> Result<()> {

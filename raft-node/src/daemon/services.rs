@@ -33,7 +33,7 @@ pub(super) struct Services {
 
 /// Checks what a start would need for `[etcd]`, and returns what it would warn of.
 pub(super) fn check(config: &NodeConfig) -> Result<Vec<String>> {
-    let of_certificates = port_certificates(config)?.map(|it| it.warnings()).unwrap_or_default();
+    let of_certificates = port_certificates(config)?.map_or_default(|it| it.warnings());
     Ok([access_warnings(config), of_certificates].concat())
 }
 

@@ -53,7 +53,7 @@ async fn keys_keep_their_revisions_and_leases() {
     nodes.serve(1, "");
 
     let (api, (revision, keys)) = (nodes.api(1).ready().await, oracle.api().contents().await);
-    assert!(api.contents().await == (revision + 1, keys));
+    assert!(api.contents().await == (revision + 1, keys), "the contents differ");
     let old = api.range(RangeRequest { revision, ..one("key/1") }).await;
     assert_fails(old, Code::OutOfRange, "mvcc: required revision has been compacted");
     assert_eq!(api.put("key/1", "").await.unwrap(), revision + 2);

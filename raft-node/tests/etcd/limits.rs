@@ -85,7 +85,7 @@ async fn a_watch_at_the_compaction_mark_gets_that_revision_whole_and_in_fragment
             assert_eq!(response.fragment, *is_fragment);
             previous.extend(response.events.into_iter().filter_map(|event| event.prev_kv));
         }
-        assert!(previous == before);
+        assert!(previous == before, "the contents differ");
     }
 }
 
@@ -109,7 +109,7 @@ async fn requests_are_served_up_to_their_limits() {
     invalid(api.range(RangeRequest { sort_order: 3, ..one("a") }).await.map(drop), "invalid sort option");
     let compare = vec![Compare { key: "a".into(), target: 9, ..Default::default() }];
     invalid(api.kv().txn(TxnRequest { compare, ..nested(1) }).await.map(drop), "invalid compare option");
-    assert!(api.contents().await == before);
+    assert!(api.contents().await == before, "the contents differ");
 }
 
 #[tokio::test]

@@ -107,7 +107,10 @@ async fn lists_count_until_they_are_read_and_arrive_whole() {
         let list = api.range(request.clone()).await.unwrap();
         assert_eq!((list.kvs.len(), list.count), (3400, 3400));
         let body = serde_json::to_vec(&request).unwrap();
-        assert!(Http::send(nodes.address(1), "POST /v3/kv/range", body).await.json().await == comparable(&list));
+        assert!(
+            Http::send(nodes.address(1), "POST /v3/kv/range", body).await.json().await == comparable(&list),
+            "the contents differ"
+        );
     }
     let in_txn = api.kv().txn(txn([Op::RequestRange(under("a/"))])).await.unwrap();
     assert!(in_txn.get_ref().encoded_len() > 3400 * 900);

@@ -148,7 +148,7 @@ async fn a_snapshot_that_etcdctl_saves_is_restored_with_history_and_leases() {
     copy.folder.says("restore --config node-1.toml saved --bump-revision 0", 0, "");
     copy.serve(1, "");
     let restored = copy.api(1).ready().await;
-    assert!(restored.contents().await == api.contents().await);
+    assert!(restored.contents().await == api.contents().await, "the contents differ");
     let hash =
         async |api: &Api, revision| api.maintenance().hash_kv(HashKvRequest { revision }).await.unwrap().get_ref().hash;
     assert_eq!(hash(&restored, 3).await, hash(&api, 3).await);

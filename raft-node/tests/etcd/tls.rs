@@ -213,7 +213,7 @@ async fn access_decides_who_writes_and_administers() {
     let otherwise = |op| TxnRequest { failure: vec![RequestOp { request: Some(op) }], ..Default::default() };
     reader.kv().txn(otherwise(Op::RequestRange(one("a")))).await.unwrap();
     denied(reader.kv().txn(otherwise(Op::RequestTxn(otherwise(Op::RequestPut(put("a", "2")))))).await.map(drop));
-    assert!(reader.maintenance().alarm(AlarmRequest::default()).await.unwrap().get_ref().alarms.is_empty());
+    assert_eq!(reader.maintenance().alarm(AlarmRequest::default()).await.unwrap().get_ref().alarms, []);
     for action in [1, 2] {
         denied(writer.maintenance().alarm(AlarmRequest { action, member_id: 1, alarm: 1 }).await.map(drop));
     }

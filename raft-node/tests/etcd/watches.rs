@@ -98,7 +98,7 @@ async fn progress_is_notified_at_the_interval_that_is_set() {
     // By default these would take longer than a test waits.
     let many = async {
         for _ in 0..20 {
-            assert!(watch.next().await.events.is_empty());
+            assert_eq!(watch.next().await.events, []);
         }
     };
     tokio::time::timeout(PATIENCE, many).await.unwrap();

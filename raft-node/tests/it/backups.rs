@@ -75,7 +75,10 @@ async fn a_backup_has_the_writes_after_the_last_snapshot_with_either_file_and_in
             }
         }
         let name = format!("backup-{keys}");
-        assert!(restored(&cluster.dir().join(&name), name.as_bytes()).await.as_ref() == Some(&value));
+        assert!(
+            restored(&cluster.dir().join(&name), name.as_bytes()).await.as_ref() == Some(&value),
+            "the contents differ"
+        );
     }
     let mut with_variable = program();
     with_variable.current_dir(cluster.dir()).env("RAFT_CLIENT_CONFIG", "client.toml");

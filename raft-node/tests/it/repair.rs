@@ -64,7 +64,7 @@ impl Load {
     async fn finish(self, cluster: &Cluster) {
         self.ends.store(true, SeqCst);
         let keys = self.acknowledged.await.unwrap();
-        assert!(!keys.is_empty());
+        assert_ne!(keys, [] as [u32; 0]);
         patient(cluster).put(b"end", b"").await.unwrap();
         for id in cluster.ids() {
             let there = cluster.client_with(|config| config.nodes.retain(|node, _| *node == id));

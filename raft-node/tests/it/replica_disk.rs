@@ -47,7 +47,7 @@ fn the_page_shows_the_example() {
     let (page, program) = (include_str!("../../../docs/disk.md"), include_str!("../../examples/bank.rs"));
     let words = |text: &str| text.split_whitespace().collect::<Vec<_>>().join(" ");
     let blocks: Vec<_> = page.split("```rust\n").skip(1).map(|rest| rest.split("```").next().unwrap()).collect();
-    assert!(!blocks.is_empty());
+    assert_ne!(blocks, [] as [&str; 0]);
     for block in blocks {
         assert!(words(program).contains(&words(block)), "{block}");
     }

@@ -110,7 +110,7 @@ async fn check_local(cluster: &Cluster, id: NodeId, expected: &[(String, u64)]) 
 }
 
 fn size_of(dir: &Path) -> u64 {
-    let files = std::fs::read_dir(dir).map(|files| files.flatten().collect::<Vec<_>>()).unwrap_or_default();
+    let files = std::fs::read_dir(dir).map_or_default(|files| files.flatten().collect::<Vec<_>>());
     files.iter().filter_map(|file| file.metadata().ok()).map(|data| data.len()).sum()
 }
 

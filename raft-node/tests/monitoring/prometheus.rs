@@ -50,7 +50,7 @@ fn the_queries_of_the_dashboard_are_valid() {
         json!({ "record": format!("query_{at}"), "expr": query })
     });
     let rules: Vec<_> = rules.collect();
-    assert!(!rules.is_empty());
+    assert_ne!(rules, [] as [serde_json::Value; 0]);
     let file = tempfile::NamedTempFile::new().unwrap();
     serde_json::to_writer(&file, &json!({ "groups": [{ "name": "dashboard", "rules": rules }] })).unwrap();
     promtool(&["check", "rules", file.path().to_str().unwrap()]);

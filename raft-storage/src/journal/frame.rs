@@ -53,7 +53,7 @@ pub(super) fn seal(body: &Parts, place: Place, previous: u32) -> ([u8; HEADER], 
     let mark = mark(place, previous, length);
     let checksum = body.iter().fold(seed(mark), crc32c::crc32c_append);
     let mut header = [0; HEADER];
-    for (place, number) in header.chunks_exact_mut(4).zip([mark, length, previous, checksum]) {
+    for (place, number) in header.as_chunks_mut::<4>().0.iter_mut().zip([mark, length, previous, checksum]) {
         place.copy_from_slice(&number.to_be_bytes());
     }
     (header, checksum)

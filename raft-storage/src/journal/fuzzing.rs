@@ -266,7 +266,7 @@ fn write_after(log: &Outline, choices: &mut Choices<'_>) -> Write {
     let truncate_from = choices.chance(1, 6).then(|| LogIndex(choices.number(last.0)));
     let first = truncate_from.map_or(last.next(), |from| from.min(last.next()));
     let first = if choices.chance(1, 16) { LogIndex(choices.number(first.0)) } else { first };
-    let entries = entries(first, term, choices).map(Into::into).unwrap_or_default();
+    let entries = entries(first, term, choices).map_or_default(Into::into);
     Write { seq: WriteSeq(1), hard_state, log_start, truncate_from, entries }
 }
 

@@ -120,7 +120,7 @@ fn put_hard_state(body: &mut Parts, state: HardState) {
 }
 
 fn put_start(body: &mut Parts, last: LogId, membership: Option<&Membership>) {
-    let membership = membership.map(Membership::encode).unwrap_or_default();
+    let membership = membership.map_or_default(Membership::encode);
     body.put(&last.index.0.to_be_bytes());
     body.put(&last.term.0.to_be_bytes());
     body.put(&(membership.len() as u32).to_be_bytes());

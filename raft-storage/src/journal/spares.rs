@@ -403,7 +403,7 @@ mod tests {
         let file = Arc::new(spares.take().unwrap());
         spares.retired(file.clone());
         wait_until("the file is empty", || file.size() == 0);
-        assert!(list(dir.path()).unwrap().0.is_empty());
+        assert_eq!(list(dir.path()).unwrap().0, [] as [u64; 0]);
     }
 
     /// If the directory could not be synced, a removed file may have its name again after a power failure, and must be

@@ -388,7 +388,7 @@ impl Storage for RocksStorage {
     fn recover(&mut self, group: GroupId) -> Result<RecoveredLog, StorageError> {
         self.poison.check()?;
         self.check_there(group)?;
-        Ok(self.groups.get(&group).map(|state| state.outline.clone()).unwrap_or_default())
+        Ok(self.groups.get(&group).map_or_default(|state| state.outline.clone()))
     }
 
     fn write(&mut self, batch: &[(GroupId, Write)]) -> Result<(), StorageError> {

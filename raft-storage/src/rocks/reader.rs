@@ -89,7 +89,7 @@ impl StorageReader for RocksReader {
         let mut found = Found::new(group, first, last, max_bytes);
         let catalog = self.catalog.read();
         let listing = catalog.get(&group).filter(|listing| listing.start < first);
-        let runs = listing.map(|listing| listing.runs(first, last)).unwrap_or_default();
+        let runs = listing.map_or_default(|listing| listing.runs(first, last));
         if let (Some(oldest), Some(newest)) = (runs.first(), runs.last()) {
             let keys = Key::new(oldest.generation, group, oldest.first)..Key::new(newest.generation, group, newest.end);
             let iter = iterate(&self.db, column(&self.db, RECORDS)?, keys);

@@ -66,7 +66,7 @@ fn any_write(dice: &mut Dice, log: &RecoveredLog, seq: u64) -> Write {
         hard_state: (now != before).then_some(now),
         log_start,
         truncate_from,
-        entries: entries.map(Into::into).unwrap_or_default(),
+        entries: entries.map_or_default(Into::into),
     }
 }
 

@@ -42,7 +42,7 @@ fn open(dir: &Path) -> Result<RocksStorage, StorageError> {
 fn append(first: u64, term: u64, payloads: &[&[u8]]) -> (GroupId, Write) {
     let entries = Segment::pack(LogIndex(first), Term(term), EntryKind::Command, payloads);
     let hard_state = Some(HardState { current_term: Term(term), voted_for: None });
-    let entries = entries.map(Entries::from).unwrap_or_default();
+    let entries = entries.map_or_default(Entries::from);
     (GROUP, Write { seq: WriteSeq(first), hard_state, log_start: None, truncate_from: None, entries })
 }
 

@@ -93,7 +93,7 @@ fn copy_licences(usr: &Path, tools: &Path, share: &Path, cross: Option<&Cross>) 
         copy(&usr.join(DOC).join(name), &share.join("doc/raft-node").join(name))?;
     }
     let system = Path::new("/usr/share");
-    let ending = cross.map(|cross| format!("-{}-cross", cross.architecture)).unwrap_or_default();
+    let ending = cross.map_or_default(|cross| format!("-{}-cross", cross.architecture));
     let folders = LIBRARIES.map(|package| (package, system.join(format!("doc/{package}{ending}"))));
     for (package, folder) in folders.into_iter().chain([("etcd-client", tools.to_owned())]) {
         if folder.join("copyright").exists() {

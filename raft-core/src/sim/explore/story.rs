@@ -11,7 +11,7 @@ pub(super) fn tell(settings: &Settings, world: &World, start: &[u32], way: &[(us
     let mut lines = Vec::new();
     let mut servers: Vec<Server> = (0..settings.servers).map(|at| world.server(start, at).clone()).collect();
     for (number, (at, event)) in (1..).zip(way) {
-        let message = event.message().map(|id| format!(" {}", sent(world.message(id)))).unwrap_or_default();
+        let message = event.message().map_or_default(|id| format!(" {}", sent(world.message(id))));
         let status = servers[*at].status();
         lines.push(format!("{number:3}. n{} ({}, {:?}) {event}{message}", at + 1, status.role, status.current_term));
         match world.step(&servers[*at], *event) {
@@ -35,9 +35,9 @@ fn consequences(effects: &Effects) -> Vec<String> {
     let mut lines = Vec::new();
     lines.extend(effects.events.iter().map(|event| format!("{event:?}")));
     for Write { seq, hard_state, log_start, truncate_from, entries } in &effects.writes {
-        let start = log_start.as_ref().map(|start| format!(" begins after {}", start.last)).unwrap_or_default();
+        let start = log_start.as_ref().map_or_default(|start| format!(" begins after {}", start.last));
         let hard_state = hard_state.map(|h| format!(" {:?} vote {:?}", h.current_term, h.voted_for));
-        let cut = truncate_from.map(|from| format!(" cut from {from}")).unwrap_or_default();
+        let cut = truncate_from.map_or_default(|from| format!(" cut from {from}"));
         lines.push(format!("writes ({seq:?}){}{start}{cut}{}", hard_state.unwrap_or_default(), list(entries)));
     }
     lines.extend(effects.messages.iter().map(|message| format!("sends {}", sent(message))));

@@ -164,7 +164,7 @@ mod tests {
         assert_eq!(apply(Change::Swap { expected: Some(5), value: 7 }), Some(6));
         assert_eq!(apply(Change::Swap { expected: None, value: 7 }), Some(6));
         assert_eq!((number(&registers.query(&[3])), number(&registers.query(&[2]))), (Some(6), None));
-        assert!(registers.apply(b"nonsense").is_empty());
+        assert_eq!(registers.apply(b"nonsense"), [] as [u8; 0]);
     }
 
     /// The quick check and the search through whole machines must agree.

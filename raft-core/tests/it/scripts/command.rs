@@ -73,13 +73,13 @@ impl Session {
         } else {
             dispatch(self.world.as_mut().ok_or("the first command is `cluster`")?, words)?;
         }
-        let said = self.world.as_mut().map(World::take_said).unwrap_or_default();
+        let said = self.world.as_mut().map_or_default(World::take_said);
         Ok(if quiet { Vec::new() } else { said })
     }
 
     /// The output of a command that failed, up to the failure.
     pub(super) fn unfinished(&mut self) -> Vec<String> {
-        self.world.as_mut().map(World::take_said).unwrap_or_default()
+        self.world.as_mut().map_or_default(World::take_said)
     }
 }
 
@@ -511,7 +511,7 @@ fn log(world: &mut World, ids: &[&str]) -> Result<(), Failure> {
     let ids = if ids.is_empty() { world.ids() } else { servers(ids)? };
     for id in ids {
         let server = world.server(id)?;
-        let commit = server.raft.as_ref().map(raft_core::Raft::commit_index).unwrap_or_default();
+        let commit = server.raft.as_ref().map_or_default(raft_core::Raft::commit_index);
         let live = show::log(server.disk.live(), commit);
         let durable = show::log(server.disk.durable(), raft_core::LogIndex(0));
         let same = durable == show::log(server.disk.live(), raft_core::LogIndex(0));

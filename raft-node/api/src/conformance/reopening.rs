@@ -117,7 +117,7 @@ mod tests {
         fn open(dir: &Path, forgets: Forgets) -> Self {
             let file = dir.join("count");
             let (applied, count, restored) =
-                fs::read(&file).map(|bytes| postcard::from_bytes(&bytes).unwrap()).unwrap_or_default();
+                fs::read(&file).map_or_default(|bytes| postcard::from_bytes(&bytes).unwrap());
             Count { forgets, file, applied, commands: count, restored }
         }
 

@@ -421,7 +421,7 @@ mod tests {
         sessions.record(ticket(3, 7, 6), 9);
         sessions.end(4);
         let changed = sessions.take_changed();
-        assert!(sessions.take_changed().is_empty());
+        assert_eq!(sessions.take_changed(), []);
         assert_eq!(
             changed.iter().map(|(id, bytes)| (*id, bytes.is_some())).collect::<Vec<_>>(),
             [(3, true), (4, false)]

@@ -141,7 +141,7 @@ mod tests {
     fn problem(prefix: &'static str, responses: &[WatchResponse]) -> String {
         let (mut watch, mut changes) = (Watch::new(prefix, 1), Changes::from([(2, "a".to_owned(), Some(2))]));
         let taken = responses.iter().try_for_each(|response| watch.take(response, &mut changes));
-        taken.and_then(|()| watch.check(&changes)).err().map(|error| format!("{error:#}")).unwrap_or_default()
+        taken.and_then(|()| watch.check(&changes)).err().map_or_default(|error| format!("{error:#}"))
     }
 
     #[test]

@@ -281,7 +281,7 @@ async fn respond(request: Request<Incoming>, node: &Node) -> Response<Full<Bytes
         Ok(text) => (StatusCode::OK, kind, text),
         Err(why) => (StatusCode::SERVICE_UNAVAILABLE, PLAIN, format!("{why}\n")),
     };
-    let troubles = || node.findings.overview().map(|overview| overview.lines()).unwrap_or_default();
+    let troubles = || node.findings.overview().map_or_default(|overview| overview.lines());
     let (code, kind, text) = match request.uri().path() {
         "/" => {
             let own = node.status().await.and_then(|status| Ok((node.running()?, status)));

@@ -129,7 +129,7 @@ impl Monitor {
 
         let last = self.report.unwrap_or(Report { can_serve: true, room, clock, is_healthy: true, syncs: None });
         let report = Report { room, clock, ..last }.encode();
-        let voters = Voters::new(status, &raft.reports().map(|it| it.exchange(&report)).unwrap_or_default(), clock);
+        let voters = Voters::new(status, &raft.reports().map_or_default(|it| it.exchange(&report)), clock);
         if application.computes_checksum() {
             self.progress.excuse_applying();
         }
@@ -184,7 +184,7 @@ impl Monitor {
 
     /// Judges this node's disk. If it leads and is slow, returns the voters that would answer writes much sooner.
     fn compare_disks(&mut self, raft: &Raft, status: &Status, voters: &Voters, now: Instant) -> Vec<NodeId> {
-        let traffic = raft.reports().map(Reports::traffic).unwrap_or_default();
+        let traffic = raft.reports().map_or_default(Reports::traffic);
         let others = voters.write_times(|id| traffic.get(&id)?.round_trip);
         let metrics = raft.metrics();
         let totals = Totals {

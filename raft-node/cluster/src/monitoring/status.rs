@@ -102,7 +102,7 @@ pub(super) fn counters(metrics: &Metrics, findings: &Findings) -> Counters {
         add("net.udp_sends", net.udp_sends);
     }
     let reports = findings.raft.get().and_then(Raft::reports);
-    for (peer, traffic) in reports.map(Reports::traffic).unwrap_or_default() {
+    for (peer, traffic) in reports.map_or_default(Reports::traffic) {
         add(&format!("{OVER_TCP}{peer}"), u64::from(traffic.is_over_tcp));
     }
     counters

@@ -38,6 +38,7 @@ impl StateMachine for Idle {
 struct Script(Mutex<VecDeque<Response>>);
 
 impl Proposer for Script {
+    #[expect(clippy::unused_async_trait_impl, reason = "the command takes effect only when the future is polled")]
     async fn propose_here(&self, _: Bytes) -> Response {
         self.0.lock().pop_front().unwrap_or(Response::Done("done".into()))
     }

@@ -51,7 +51,8 @@ impl Budget {
 
     /// Counts bytes if they fit.
     pub(crate) fn charge(self: &Arc<Self>, bytes: usize) -> Option<Charge> {
-        Some(self.force(bytes)).filter(|_| self.levels().all(|budget| budget.used() <= budget.limit))
+        let charge = self.force(bytes);
+        self.levels().all(|budget| budget.used() <= budget.limit).then_some(charge)
     }
 
     /// Whether this part uses less than half of what is still free in the whole.

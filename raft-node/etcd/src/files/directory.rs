@@ -91,7 +91,7 @@ impl Directory {
         }
         // The database has applied every change of the members that the log has, so all of them are committed.
         let mut members = members(&folder.join(SNAP), log, &ids_in_bucket(&mut file)?)?;
-        let own_urls = members.present.remove(&metadata.member).map(|own| own.urls().to_vec()).unwrap_or_default();
+        let own_urls = members.present.remove(&metadata.member).map_or_default(|own| own.urls().to_vec());
         let other_urls = members.into_first_urls().into_values().collect();
         Ok(Directory { file, lock, cluster_id: metadata.cluster, own_urls, other_urls, is_fresh: log.term <= 1 })
     }

@@ -116,7 +116,7 @@ fn only_values_that_are_not_separate_need_a_temporary_file() {
     let separate = state(&snapshot(&inline, dir.path()).0);
     let mut found = keys(&state(&snapshot(&separate, &missing).0));
     found.sort_by(|a, b| a.key.cmp(&b.key));
-    assert!(found == items);
+    assert!(found == items, "the contents differ");
 }
 
 #[test]

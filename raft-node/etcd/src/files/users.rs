@@ -79,7 +79,7 @@ pub(super) fn buckets(auth: &Auth) -> [(&'static str, Pairs); 3] {
     let users = auth.users().iter().map(|(name, user)| {
         let record = schema::User {
             name: name.clone(),
-            password: user.hash.clone().map(|hash| hash.0).unwrap_or_default(),
+            password: user.hash.clone().map_or_default(|hash| hash.0),
             roles: user.roles.iter().cloned().collect(),
             options: Some(UserAddOptions { no_password: user.hash.is_none() }),
         };

@@ -36,7 +36,7 @@ fn gauge(value: u64) -> ConstGauge {
 }
 
 fn traffic(raft: &Raft) -> BTreeMap<NodeId, PeerTraffic> {
-    raft.reports().map(raft_net::Reports::traffic).unwrap_or_default()
+    raft.reports().map_or_default(raft_net::Reports::traffic)
 }
 
 /// What must be followed between two scrapes.

@@ -50,7 +50,7 @@ mod tests {
         (0..=MOST_SPARE).for_each(|_| spare.give_back(vec![7; PIECE_BYTES]));
         assert!(spare.take(PIECE_BYTES + 1).capacity() > PIECE_BYTES);
         assert_eq!(spare.0.lock().len(), MOST_SPARE);
-        assert!(spare.take(1).is_empty());
+        assert_eq!(spare.take(1), [] as [u8; 0]);
         assert_eq!(spare.0.lock().len(), MOST_SPARE - 1);
     }
 }

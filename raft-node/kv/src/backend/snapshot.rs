@@ -201,7 +201,7 @@ impl Stream {
         space: GroupId,
         buffer: Option<&Buffer>,
     ) -> io::Result<()> {
-        let changed = buffer.map(Buffer::sessions).unwrap_or_default();
+        let changed = buffer.map_or_default(Buffer::sessions);
         let mut sessions: std::collections::BTreeMap<Vec<u8>, Vec<u8>> = std::collections::BTreeMap::new();
         stored.seek(group_key(space, SESSION));
         while let Some((key, value)) = stored.item() {

@@ -183,10 +183,10 @@ impl Backend {
             }
         }
         if excerpt.keys.bytes() > 0 {
-            excerpt.values = list(Tag::Value).map(List::share).unwrap_or_default();
+            excerpt.values = list(Tag::Value).map_or_default(List::share);
         }
         if excerpt.index.bytes() > 0 {
-            excerpt.changes = list(Tag::Change).map(List::share).unwrap_or_default();
+            excerpt.changes = list(Tag::Change).map_or_default(List::share);
         }
         if excerpt.values.bytes() + excerpt.changes.bytes() > 0 {
             excerpt.share = Some(self.views.active.share());

@@ -297,7 +297,7 @@ mod tests {
             if revision % 200 == 0 {
                 let all = || model.iter().map(|(key, change)| (*key, change.as_deref()));
                 assert!(buffer.in_order().eq(all()));
-                let (start, end) = (start.min(end), Some(start.max(end)).filter(|_| revision % 600 > 0));
+                let (start, end) = (start.min(end), (revision % 600 > 0).then_some(start.max(end)));
                 let in_range = all().filter(|(key, _)| *key >= start && end.is_none_or(|end| *key < end));
                 assert!(buffer.range(start, end).eq(in_range));
                 assert_eq!(buffer.order.get().is_some(), revision / 200 > UNSORTED_SCANS as u64);

@@ -200,14 +200,14 @@ fn shape_error(text: &str, mut error: toml::de::Error, naming: Option<&Naming>) 
         let (section, missing) = (key.map(|key| key.trim_matches('`')), message.split('`').nth(1));
         let variable = naming.zip(missing).and_then(|(naming, missing)| naming.variable(section, missing));
         let remedy = variable.map_or_else(|| "add it".to_owned(), |variable| format!("set {variable}"));
-        return format!("{message}{}: {remedy}", key.map(|key| format!(" in {key}")).unwrap_or_default());
+        return format!("{message}{}: {remedy}", key.map_or_default(|key| format!(" in {key}")));
     }
     if message.starts_with("unknown ")
         && let Some(meant) = most_similar(&message)
     {
         message = format!("{message}; did you mean `{meant}`?");
     }
-    let key = key.map(|key| format!(", {key}")).unwrap_or_default();
+    let key = key.map_or_default(|key| format!(", {key}"));
     with_cause(format!("line {}{key}: {message}", lines_up_to(text, &error).len()))
 }
 

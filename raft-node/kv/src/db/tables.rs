@@ -133,7 +133,7 @@ mod tests {
         }
         assert!(tables.files.paths.len() > 5, "{}", tables.files.paths.len());
         let files = tables.finish().unwrap();
-        assert!(keys(&db).is_empty());
+        assert_eq!(keys(&db), [] as [u32; 0]);
         files.ingest(&db).unwrap();
         assert!(!has_place(dir.path()));
         let expected: Vec<u32> = (0..10_000).collect();

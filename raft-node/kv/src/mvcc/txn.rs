@@ -290,7 +290,7 @@ impl Mvcc {
         let (deleted, mut all) = (found.len() as u64, Vec::new());
         for (key, stored) in found {
             self.change(backend, &key, Some(&stored), None)?;
-            let old = Some(backend.record(&stored)?).filter(|_| with_previous);
+            let old = with_previous.then_some(backend.record(&stored)?);
             all.extend(previous(backend, &key, old, reply)?);
         }
         self.monitor.count_delete();

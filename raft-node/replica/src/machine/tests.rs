@@ -135,6 +135,7 @@ struct Leader(Mutex<(Node<1>, History)>);
 impl Route for Leader {
     type Error = Infallible;
 
+    #[expect(clippy::unused_async_trait_impl, reason = "the command takes effect only when the future is polled")]
     async fn send(&self, command: Bytes) -> Result<Bytes, Infallible> {
         let (machine, history) = &mut *self.0.lock();
         history.log.push(command);

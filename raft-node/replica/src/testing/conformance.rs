@@ -92,6 +92,7 @@ impl Default for Recorder {
 impl Route for Recorder {
     type Error = Infallible;
 
+    #[expect(clippy::unused_async_trait_impl, reason = "the command takes effect only when the future is polled")]
     async fn send(&self, command: Bytes) -> Result<Bytes, Infallible> {
         // A session is named after the entry that opens it, and the first command of the conformance test is this one.
         let segment = Segment::pack(LogIndex(2), Term(1), EntryKind::Command, &[&command]).expect("less than 4 GiB");

@@ -127,7 +127,7 @@ pub(crate) mod tests {
     /// The entries `from..=to`. The one at `odd` has another command.
     pub(crate) fn entries(from: u64, to: u64, odd: u64) -> Entries {
         let commands: Vec<_> = (from..=to).map(|index| (index + u64::from(index == odd)).to_string()).collect();
-        Segment::pack(LogIndex(from), Term(1), EntryKind::Command, &commands).map(Entries::from).unwrap_or_default()
+        Segment::pack(LogIndex(from), Term(1), EntryKind::Command, &commands).map_or_default(Entries::from)
     }
 
     /// The digest of [`entries`] after `origin`.

@@ -316,7 +316,7 @@ pub(crate) fn open<M: StateMachine>(
 
 /// The node's metrics, with new ones for the snapshots in a group's `directory`.
 fn group_metrics(tools: &Tools, directory: Option<&Directory>) -> Metrics {
-    let damage = directory.map(|directory| directory.damage.clone()).unwrap_or_default();
+    let damage = directory.map_or_default(|directory| directory.damage.clone());
     let snapshots = SnapshotMetrics { damage, ..SnapshotMetrics::default() };
     Metrics { snapshots: Arc::new(snapshots), ..tools.metrics.clone() }
 }

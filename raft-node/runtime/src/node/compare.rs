@@ -250,7 +250,7 @@ mod tests {
         let later = digest(0, 120, 0).summary();
         assert_eq!(look(later, &three, &[Some((0, 0)), Some((0, 99))])[1], [3], "equal only at entry 96");
         assert_eq!(look(summary(0, 0), &three, &[]), [vec![], vec![3], vec![]], "it has stopped");
-        assert!(look(summary(0, 0), &voters(3).with_identity(NodeId(3), 33), &[])[1].is_empty());
+        assert_eq!(look(summary(0, 0), &voters(3).with_identity(NodeId(3), 33), &[])[1], [] as [u64; 0]);
     }
 
     #[test]

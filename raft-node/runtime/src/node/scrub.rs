@@ -115,7 +115,7 @@ fn read_entries(log: &StoreReader, raft: &Raft, pace: Pace<'_>) -> Result<(), St
 fn read_snapshots(directory: &Weak<Directory>, pace: Pace<'_>) -> bool {
     // Only the paths are kept: a snapshot that is in use would not be removed.
     let listed = || -> Vec<_> {
-        let all = directory.upgrade().map(|directory| directory.all()).unwrap_or_default();
+        let all = directory.upgrade().map_or_default(|directory| directory.all());
         all.into_iter().map(|stored| stored.path).collect()
     };
     let mut are_whole = true;

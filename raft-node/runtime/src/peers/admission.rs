@@ -486,7 +486,7 @@ impl State {
         if greeting.is_some() && self.is_trusted(peer) {
             return Recognition::Meant;
         }
-        let members = self.groups.get(&group).map(|known| &known.members[..]).unwrap_or_default();
+        let members = self.groups.get(&group).map_or_default(|known| &known.members[..]);
         let is_meant = match members.iter().find(|(id, _)| *id == peer) {
             None => true,
             // Unlike `Doorkeeper::is`, this does not record an unknown data directory as the founder's.

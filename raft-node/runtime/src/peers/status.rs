@@ -368,7 +368,7 @@ mod tests {
         assert_eq!(awaited(&reception), [3]);
         reception.accepted(NodeId(3));
         assert_eq!(reception.advance(at(999_000), &mut participation), Some(Advance::HasAsked));
-        assert!(awaited(&reception).is_empty());
+        assert_eq!(awaited(&reception), [] as [u64; 0]);
     }
 
     #[test]
@@ -381,7 +381,7 @@ mod tests {
         reception.hears(NodeId(2), &mut participation);
         assert_eq!(reception.advance(at(4999), &mut participation), None, "node 3 may know better");
         assert_eq!(reception.advance(at(5000), &mut participation), Some(Advance::HasAsked));
-        assert!(awaited(&reception).is_empty());
+        assert_eq!(awaited(&reception), [] as [u64; 0]);
     }
 
     #[test]

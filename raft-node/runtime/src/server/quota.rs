@@ -65,7 +65,7 @@ impl Allowance {
     pub(super) fn begin(&self, wanted: usize) -> usize {
         let room = |in_flight| wanted.min(self.limit.saturating_sub(in_flight));
         let more = |in_flight| Some(in_flight + room(in_flight));
-        let (Ok(before) | Err(before)) = self.in_flight.fetch_update(Ordering::Relaxed, Ordering::Relaxed, more);
+        let (Ok(before) | Err(before)) = self.in_flight.try_update(Ordering::Relaxed, Ordering::Relaxed, more);
         room(before)
     }
 

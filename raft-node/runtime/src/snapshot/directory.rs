@@ -153,7 +153,7 @@ impl Directory {
         let damage = Arc::new(SetOnce::new());
         for entry in fs::read_dir(dir).map_err(io)? {
             let path = entry.map_err(io)?.path();
-            let name = path.file_name().map(|name| name.to_string_lossy().into_owned()).unwrap_or_default();
+            let name = path.file_name().map_or_default(|name| name.to_string_lossy().into_owned());
             let kind = kind_of(&path);
             if kind == Some(Kind::Temporary) {
                 remove(&path);
@@ -268,7 +268,7 @@ impl Directory {
     pub(crate) fn sends(&self, id: u64, to: NodeId) {
         let mut state = self.state.lock();
         let before = state.sent.take().filter(|(sent, _)| *sent == id);
-        let mut lacking = before.map(|(_, lacking)| lacking).unwrap_or_default();
+        let mut lacking = before.map_or_default(|(_, lacking)| lacking);
         lacking.insert(to);
         state.sent = Some((id, lacking));
     }

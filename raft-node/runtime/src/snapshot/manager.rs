@@ -123,7 +123,7 @@ impl Manager {
 
     /// The folder of the snapshots, for as long as the group has one.
     pub(crate) fn directory(&self) -> Weak<Directory> {
-        self.directory.as_ref().map(Arc::downgrade).unwrap_or_default()
+        self.directory.as_ref().map_or_default(Arc::downgrade)
     }
 
     /// What the state machine is to do now, if the policy says that the log is to be compacted.

@@ -37,7 +37,7 @@ fn parse(kind: &str, name: &str) -> Option<LogId> {
     let index = LogIndex(numbers.next()?.parse().ok()?);
     let last = LogId::new(Term(numbers.next()?.parse().ok()?), index);
     let id = u64::from_str_radix(numbers.next()?, 16).ok()?;
-    Some(last).filter(|_| format_name(kind, last, id) == name)
+    (format_name(kind, last, id) == name).then_some(last)
 }
 
 /// `None` for somebody else's file: a node could not have written its whole name.

@@ -31,7 +31,7 @@ impl<A: Replicated> Leader<'_, A> {
             let state = states.borrow_and_update().clone();
             let Some(step) = self.step(&state) else {
                 if states.changed().await.is_err() {
-                    return std::future::pending().await;
+                    std::future::pending::<()>().await;
                 }
                 continue;
             };

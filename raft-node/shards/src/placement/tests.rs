@@ -84,11 +84,11 @@ fn random_clusters_end_drained_balanced_and_parted_by_zones() {
         let mut rng = SmallRng::seed_from_u64(seed);
         let copies = rng.random_range(1..=3);
         let nodes = rng.random_range(5..=8);
-        let has_zones = rng.random();
+        let has_zones: bool = rng.random();
         let mut map = Map::default();
         for node in 1..=nodes {
             let zone = ["a", "b", "c", "d"][rng.random_range(0..4)];
-            map.apply(register(node, Some(zone).filter(|_| has_zones))).unwrap();
+            map.apply(register(node, has_zones.then_some(zone))).unwrap();
             if node == 3 {
                 create_all(&mut map, rng.random_range(1..30), copies);
             }

@@ -39,7 +39,7 @@ async fn shards_and_a_replica_refuse_the_directory_of_the_other() {
     ] {
         assert!(error.as_ref().is_some_and(|error| error.to_string().contains(why)), "{error:?}");
     }
-    assert!(before == (files(&of_shards), files(&of_replica)));
+    assert!(before == (files(&of_shards), files(&of_replica)), "the contents differ");
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -357,7 +357,7 @@ fn node_file(
     let token_ttl = options.token_lifetime.unwrap_or(idle).as_millis();
     let progress = Some(given.duration("watch-progress-notify-interval")?).filter(|interval| !interval.is_zero());
     let progress = progress.unwrap_or(Duration::from_mins(10)).as_millis().clamp(100, 24 * 3_600_000);
-    let retention = retention.map(|age| format!("history_retention_ms = {}", age.as_millis())).unwrap_or_default();
+    let retention = retention.map_or_default(|age| format!("history_retention_ms = {}", age.as_millis()));
     let level = match &*given.text("log-level").to_ascii_lowercase() {
         "debug" => "info,raft_node=debug,raft_net=debug",
         "info" => "info",

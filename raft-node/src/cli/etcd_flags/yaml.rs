@@ -21,11 +21,11 @@ pub(crate) fn read(text: &str) -> Result<Given> {
     }
     let options = serde_saphyr::options! { duplicate_keys: DuplicateKeyPolicy::LastWins };
     let file: Option<File> = serde_saphyr::from_str_with_options(text.trim_start_matches('\u{feff}'), options).map_err(|error| {
-        let place = error.location().map(|at| format!("line {}, column {}: ", at.line(), at.column())).unwrap_or_default();
+        let place = error.location().map_or_default(|at| format!("line {}, column {}: ", at.line(), at.column()));
         anyhow!("{place}this is not YAML with lines like `name: value`, or a value has the wrong form; indent with blanks, not tabs")
     })?;
     let mut given = Given::default();
-    for Setting { key, found } in file.map(|file| file.0).unwrap_or_default() {
+    for Setting { key, found } in file.map_or_default(|file| file.0) {
         let key = if is_key_material(&key) { "(not shown)".to_owned() } else { visible(&key) };
         match found {
             Some((_, value)) if value.contains(char::REPLACEMENT_CHARACTER) => {
@@ -124,7 +124,7 @@ impl<'de> Visitor<'de> for Section {
 /// The value as the command line would have it. It is read as text, so a name like `007` stays what it is.
 fn value<'de, A: MapAccess<'de>>(map: &mut A, flag: Flag) -> Result<String, A::Error> {
     if flag.class == Class::Ignored {
-        return Ok(map.next_value::<Option<IgnoredAny>>()?.map(|_| "true".to_owned()).unwrap_or_default());
+        return Ok(map.next_value::<Option<IgnoredAny>>()?.map_or_default(|_| "true".to_owned()));
     }
     if flag.kind == Kind::List {
         return Ok(match map.next_value()? {

@@ -122,7 +122,7 @@ fn node(folder: &FolderArgs, text: &str, id: u64, address: &str, etcd_port: Opti
         output::hint(&output::labelled("warning", &warning));
     }
     durable::write(&path, text, durable::ORDINARY)?;
-    let serves = config.etcd.map(|etcd| format!(", with etcd's API at {}", etcd.advertise)).unwrap_or_default();
+    let serves = config.etcd.map_or_default(|etcd| format!(", with etcd's API at {}", etcd.advertise));
     Ok(format!(
         "{} is for node {id}, at {address}{serves}.\n\
          Move it to its machine, and run there: raft-node serve --config FOLDER/node.toml\n\

@@ -134,7 +134,7 @@ async fn random_keys_leases_and_users_are_equal_after_the_way_from_a_data_direct
     let files = tree(&here.dir(&folder).join("member"));
 
     let _ours = here.serve(&folder, "").await;
-    assert!(everything(&here, &folder).await == before);
+    assert!(everything(&here, &folder).await == before, "the contents differ");
     assert_eq!(tree(&here.dir(&folder).join("member/member.etcd")), files);
     here.ctl(&folder, &format!("{ROOT} auth disable")).await;
     write_at_random(&here.api(), &mut dice).await;
@@ -146,7 +146,7 @@ async fn random_keys_leases_and_users_are_equal_after_the_way_from_a_data_direct
     assert_eq!(status["revision"], changed["revision"]);
     restore(&folder, "back.db", &back, &[&back]);
     let _etcd = back.serve_etcd(&folder, "").await;
-    assert!(everything(&back, &folder).await == changed);
+    assert!(everything(&back, &folder).await == changed, "the contents differ");
     back.ctl(&folder, &format!("{ROOT} del --from-key k")).await;
 }
 
@@ -186,12 +186,12 @@ async fn random_keys_leases_and_users_are_equal_after_restore_and_backup() {
     );
     nodes.serve(1, "");
     let ours = Member { client: nodes.address(1), ..old.clone() };
-    assert!(everything(&ours, &nodes.folder).await == before);
+    assert!(everything(&ours, &nodes.folder).await == before, "the contents differ");
 
     nodes.folder.says("backup --config node-1.toml --timeout 60s --format etcd back.db", 0, "etcdutl");
     restore(&nodes.folder, "back.db", &back, &[&back]);
     let _back = back.serve_etcd(&nodes.folder, "").await;
-    assert!(everything(&back, &nodes.folder).await == before);
+    assert!(everything(&back, &nodes.folder).await == before, "the contents differ");
 }
 
 /// A stopped etcd whose last revision, 4, has deleted the key `gone`.

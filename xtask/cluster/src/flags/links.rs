@@ -55,7 +55,7 @@ impl Link {
 
     /// What it is, for a report; `None` without a limit.
     pub fn description(self) -> Option<String> {
-        let bursts = self.burst.map(|kib| format!(" with bursts of {kib} KiB")).unwrap_or_default();
+        let bursts = self.burst.map_or_default(|kib| format!(" with bursts of {kib} KiB"));
         self.mbit.map(|mbit| format!("{mbit} Mbit/s{bursts}"))
     }
 

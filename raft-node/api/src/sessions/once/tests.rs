@@ -118,6 +118,7 @@ impl Line {
 impl Route for Line {
     type Error = Lost;
 
+    #[expect(clippy::unused_async_trait_impl, reason = "the command takes effect only when the future is polled")]
     async fn send(&self, command: Bytes) -> Result<Bytes, Lost> {
         let mut machine = self.machine.lock().unwrap();
         let copies = vec![command; self.copies];

@@ -92,7 +92,7 @@ fn beside_a_majority_that_serves_only_the_restored_node_may_stop() {
     let mut judge = Judge::of_running_cluster();
     judge.restore_alone();
     judge.fail(1);
-    assert!(judge.broken().is_empty());
+    assert_eq!(judge.broken(), [] as [String; 0]);
     judge.fail(2);
     assert_eq!(judge.broken(), ["member stops"]);
 }
@@ -105,7 +105,7 @@ fn after_a_restore_beside_a_stopped_majority_only_the_former_members_may_stop() 
     judge.start(&[2, 3], &Start::Unit);
     assert_eq!(judge.rivals(), [[1, 2], [1, 3]]);
     judge.fail(2);
-    assert!(judge.broken().is_empty());
+    assert_eq!(judge.broken(), [] as [String; 0]);
     judge.fail(1);
     assert_eq!(judge.broken(), ["member stops"]);
 }
@@ -118,7 +118,7 @@ fn nobody_may_stop_for_a_recovered_copy_whose_address_is_added() {
     assert!(!judge.may_be_told_to_stop(2));
     judge.serve(LONE, NEW, &[LONE], 14);
     judge.changing(2, LONE, true);
-    assert!(judge.rivals().is_empty());
+    assert_eq!(judge.rivals(), [] as [[usize; 2]; 0]);
     for machine in [2, LONE] {
         judge.fail(machine);
         assert_eq!(judge.broken(), ["member stops"], "{machine}");

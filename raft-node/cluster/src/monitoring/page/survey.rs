@@ -115,7 +115,7 @@ async fn ask_all(raft: &Raft, addresses: BTreeMap<NodeId, String>) -> Answers {
         Ok(forwarder) => forwarder,
         Err(error) => return addresses.into_keys().map(|id| (id, Err(error.to_string()))).collect(),
     };
-    let connected = raft.reports().map(Reports::connected_peers).unwrap_or_default();
+    let connected = raft.reports().map_or_default(Reports::connected_peers);
     let answers = join_all(addresses.into_iter().map(|(id, address)| {
         forwarder.locate(id, address);
         let forwarder = raft.forwarder().filter(|_| connected.contains(&id)).unwrap_or(&forwarder);

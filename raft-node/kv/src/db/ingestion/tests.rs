@@ -206,7 +206,7 @@ fn large_values_of_history_go_into_a_tail_if_the_disk_has_space_and_a_compaction
     db.compact_range(None::<&[u8]>, None::<&[u8]>);
     let usage = Usage::of(&db).unwrap();
     assert!(usage.tables < 100_000 && usage.blobs / 100_000 == 10, "{usage:?}");
-    assert!(db.get([&group_key(SPACE, VALUE)[..], &[49]].concat()).unwrap() == Some(value));
+    assert!(db.get([&group_key(SPACE, VALUE)[..], &[49]].concat()).unwrap() == Some(value), "the contents differ");
 }
 
 #[test]

@@ -126,7 +126,7 @@ fn values_count_before_they_are_read_and_only_those_of_the_reply() {
     let read = node.hand_over(&Txn::of(Op::Range(newest))).unwrap();
     let mut items = Vec::new();
     assert!(matches!(read.range(&mut items, &mut |size, _| size.bytes < 10_030), Err(Halt::Abandoned)));
-    assert!(items.is_empty());
+    assert_eq!(items, []);
     read.range(&mut items, &mut |size, _| size.bytes <= 10_030).unwrap();
     assert_eq!(items.len(), 10);
 }

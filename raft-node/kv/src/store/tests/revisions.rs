@@ -812,7 +812,7 @@ fn too_much_work_is_refused_in_a_query_and_never_in_an_entry() {
     assert_eq!(node.cost(&many), Err(Failure::TooMuchWork));
     let then_delete = all([many.success, vec![delete(KeyRange::ALL)]].concat());
     assert_eq!(node.write::<TxnReply>(&Command::Txn(then_delete)), Err(Failure::ReplyTooLarge));
-    assert!(node.keys().is_empty());
+    assert_eq!(node.keys().len(), 0);
 }
 
 #[test]

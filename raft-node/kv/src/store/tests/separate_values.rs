@@ -119,7 +119,7 @@ fn records_of_members_need_the_format_and_are_in_snapshots_but_not_in_a_restored
     let (snapshot, mut converted) = (node.snapshot(), Vec::new());
     assert_eq!(ids(&mut Node::restored(node.log.clone(), &snapshot)), [7]);
     convert_snapshot(&mut &snapshot[..], &mut converted, 5, Raise::Keep).unwrap();
-    assert!(ids(&mut Node::restored(node.log.clone(), &converted)).is_empty());
+    assert_eq!(ids(&mut Node::restored(node.log.clone(), &converted)).len(), 0);
 }
 
 #[test]

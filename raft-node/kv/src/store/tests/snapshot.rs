@@ -200,10 +200,10 @@ fn what_was_staged_counts_when_it_is_taken_over_and_goes_when_it_is_not() {
     assert_eq!((all(&mut store), restoring(dir.path()).len()), (before, 1), "it does not count yet");
     store.restore_staged(&meta(50), staged).unwrap();
     assert_eq!((all(&mut store), store.applied(), store.restored()), (new.clone(), LogIndex(50), Some(meta(50))));
-    assert!(restoring(dir.path()).is_empty());
+    assert_eq!(restoring(dir.path()).len(), 0);
     drop(stage(&snapshot).unwrap());
     assert!(stage(&snapshot[..snapshot.len() / 2]).is_err());
-    assert!(restoring(dir.path()).is_empty());
+    assert_eq!(restoring(dir.path()).len(), 0);
     assert!(store.restore_staged(&meta(60), Box::new("something else")).is_err());
     // Of several, each can be used, also when the store was restored from another one meanwhile.
     let staged = [70, 80].map(|index| (index, stage(&snapshot).unwrap()));
@@ -239,7 +239,7 @@ fn the_files_of_a_restore_that_a_crash_ended_are_cleared_away() {
     }
     drop(store);
     drop(open(dir.path()));
-    assert!(restoring(dir.path()).is_empty());
+    assert_eq!(restoring(dir.path()).len(), 0);
 }
 
 #[test]

@@ -26,7 +26,7 @@ fn of_who_joined_the_log_says_which_one_is_meant() {
     let doorkeeper = Doorkeeper::default();
     let check = doorkeeper.check();
     let membership = of(&[1, 2]).with_identity(NodeId(2), identity_of(1 << 70 | 6));
-    assert!(doorkeeper.follow(G[1], (LogIndex(1), &membership)).is_empty());
+    assert_eq!(doorkeeper.follow(G[1], (LogIndex(1), &membership)), []);
     assert_eq!((check.0)(NodeId(2), &own(1 << 70 | 6)), Ok(()));
     let Err(Unwelcome::Another(why)) = (check.0)(NodeId(2), &own(8)) else { panic!("it is another") };
     assert!(why.contains("move its data directory aside"), "it says what to do: {why}");
@@ -139,7 +139,7 @@ fn while_a_record_is_written_the_loop_goes_on_and_nobody_with_that_id_is_admitte
     assert_eq!((check.0)(NodeId(3), &own(9)), Ok(()));
     let disk = bench.hang();
     let connections = [5, 6, 5].map(|data_dir| connects(&doorkeeper, data_dir));
-    assert!(doorkeeper.follow(G[2], (LogIndex(1), &of(&[1, 2, 3]))).is_empty());
+    assert_eq!(doorkeeper.follow(G[2], (LogIndex(1), &of(&[1, 2, 3]))), []);
     assert!(doorkeeper.counts(G[1], &Envelope { from: NodeId(3), ..vote() }, 9));
     assert_eq!((check.0)(NodeId(3), &own(9)), Ok(()), "a peer that is known need not wait");
     thread::sleep(Duration::from_millis(50));
@@ -174,7 +174,7 @@ fn a_connected_peer_counts_as_the_founder_of_a_new_group_only_once_its_record_is
     assert_eq!((check.0)(NodeId(2), &own(5)), Ok(()));
     assert!(doorkeeper.counts(G[1], &vote(), 5));
     let disk = bench.hang();
-    assert!(doorkeeper.follow(G[2], (LogIndex(1), &of(&[1, 2]))).is_empty());
+    assert_eq!(doorkeeper.follow(G[2], (LogIndex(1), &of(&[1, 2]))), []);
     assert_eq!([G[1], G[2]].map(|group| doorkeeper.counts(group, &vote(), 5)), [true, false]);
     assert!(!doorkeeper.may_ask(G[2], (NodeId(2), 5)));
     assert!(!doorkeeper.is_to_greet_again(Instant(0), G[2], (NodeId(2), 5)), "its connection stays");
@@ -225,7 +225,7 @@ fn who_was_replaced_in_all_groups_can_be_a_founder_of_the_next() {
         doorkeeper.follow(group, (LogIndex(3), &again));
     }
     assert!((check.0)(NodeId(2), &own(6)).is_ok());
-    assert!(doorkeeper.follow(G[3], (LogIndex(1), &of(&[1, 2]))).is_empty());
+    assert_eq!(doorkeeper.follow(G[3], (LogIndex(1), &of(&[1, 2]))), []);
     assert!((check.0)(NodeId(2), &own(6)).is_ok() && (check.0)(NodeId(2), &own(5)).is_err());
 }
 
@@ -264,11 +264,11 @@ fn who_belongs_by_a_newer_membership_is_let_in_but_its_votes_do_not_count_yet() 
     assert!(doorkeeper.may_ask(G[1], (NodeId(2), 6)));
 
     // The log here reaches the membership that names the new node 2.
-    assert!(doorkeeper.follow(G[1], (LogIndex(2), &of(&[1, 2, 3]))).is_empty());
+    assert_eq!(doorkeeper.follow(G[1], (LogIndex(2), &of(&[1, 2, 3]))), []);
     assert!(!doorkeeper.counts(G[1], &votes, 6));
     doorkeeper.follow(G[1], (LogIndex(5), &of(&[1])));
     let joined = of(&[1, 2]).with_identity(NodeId(2), identity_of(6));
-    assert!(doorkeeper.follow(G[1], (LogIndex(9), &joined)).is_empty());
+    assert_eq!(doorkeeper.follow(G[1], (LogIndex(9), &joined)), []);
     assert!(doorkeeper.counts(G[1], &votes, 6));
     assert!(!doorkeeper.counts(G[1], &votes, 5), "the former node's vote was still in the queue");
     let former = Incarnation { data_dir: 5, belongs_to: vec![(G[1], LogIndex(2))] };
@@ -366,9 +366,9 @@ fn who_came_in_before_a_group_was_open_is_judged_when_it_is() {
     let mut bench = Bench::new();
     let (doorkeeper, check) = bench.start(&[]);
     let joined = |identity| of(&[1, 2]).with_identity(NodeId(2), identity);
-    assert!(doorkeeper.follow(G[1], (LogIndex(1), &joined(5))).is_empty());
+    assert_eq!(doorkeeper.follow(G[1], (LogIndex(1), &joined(5))), []);
     assert!((check.0)(NodeId(2), &own(5)).is_ok());
-    assert!(doorkeeper.follow(G[2], (LogIndex(1), &joined(5))).is_empty());
+    assert_eq!(doorkeeper.follow(G[2], (LogIndex(1), &joined(5))), []);
     assert!(doorkeeper.follow(G[3], (LogIndex(1), &of(&[1, 2]))).is_empty(), "the first that is seen");
     // Group 3 has recorded data directory 5 for its founder 2.
     doorkeeper.leave(G[1]);
@@ -418,6 +418,6 @@ fn what_connects_under_an_id_that_no_group_has_is_not_held_against_the_next() {
     assert_eq!((check.0)(NodeId(2), &own(8)), Ok(()));
     doorkeeper.follow(G[1], (LogIndex(3), &of(&[1, 2]).with_identity(NodeId(2), identity_of(6))));
     assert_eq!((check.0)(NodeId(2), &own(6)), Ok(()));
-    assert!(doorkeeper.follow(G[2], (LogIndex(1), &of(&[1, 2]))).is_empty());
+    assert_eq!(doorkeeper.follow(G[2], (LogIndex(1), &of(&[1, 2]))), []);
     assert!(doorkeeper.may_ask(G[1], (NodeId(2), 6)));
 }

@@ -181,7 +181,7 @@ fn nothing_is_staged_any_more_when_the_group_is_stopped_or_another_snapshot_come
         let (bench, machine) = staging_bench();
         let (_, mut sink) = bench.incoming.begin(NodeId(1), &bench.header).unwrap();
         sink.write(&bench.bytes[..900]).unwrap();
-        let _sink = Some(sink).filter(|_| goes_on);
+        let _sink = goes_on.then_some(sink);
         wait_until("begun", || machine.begun.load(Ordering::Relaxed));
         assert!(machine.found.lock().is_empty(), "it waits for the rest");
         let _other = end(&bench);

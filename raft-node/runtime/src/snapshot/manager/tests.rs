@@ -561,5 +561,5 @@ fn spare_snapshots_go_without_a_write_and_those_for_members_go_first() {
     directory.are_spare(false);
     assert_eq!(left_after(11, Duration::from_mins(10)), [10], "a machine without a disk starts from it");
     directory.are_spare(true);
-    assert!(left_after(11, Duration::from_mins(10)).is_empty());
+    assert_eq!(left_after(11, Duration::from_mins(10)), [] as [u64; 0]);
 }
