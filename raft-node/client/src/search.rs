@@ -132,7 +132,7 @@ pub(crate) struct Search {
     named: Option<NodeId>,
     /// Attempts since the last pause, and the nodes that were asked.
     tries: usize,
-    pub(crate) asked: SmallVec<[NodeId; 2]>,
+    pub(crate) asked: SmallVec<NodeId, 2>,
     last: Option<NodeId>,
     /// When the last attempt began.
     asked_at: Instant,

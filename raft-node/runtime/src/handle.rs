@@ -18,7 +18,6 @@ use raft_node_api::protocol::{Member, may_pass};
 use raft_node_api::sessions::{Route, has_expired};
 use raft_node_api::{Consistency, MemberInfo, StateMachine};
 use raft_node_client::{Dialler, Forwarder};
-use smallvec::smallvec;
 use tokio::sync::{oneshot, watch};
 
 use crate::base::advice::Advice;
@@ -155,7 +154,7 @@ impl Raft {
         let (responder, outcome) = OneShot::responder();
         let command: Bytes = command.into();
         let _freed_here = (command.len() <= FREED_BY_CALLER && command.is_unique()).then(|| command.clone());
-        self.propose_all(smallvec![Proposal { command, responder }]);
+        self.propose_all(Batch::from([Proposal { command, responder }]));
         outcome.await
     }
 
@@ -191,7 +190,7 @@ impl Raft {
     /// wait already), wait for the time that the error names.
     pub async fn read(&self, query: impl Into<Bytes>, consistency: Consistency) -> Result<Bytes, RequestError> {
         let (responder, outcome) = OneShot::responder();
-        self.send(Request::Read(smallvec![ReadRequest { query: query.into(), consistency, responder }]));
+        self.send(Request::Read(Batch::from([ReadRequest { query: query.into(), consistency, responder }])));
         outcome.await.map(|applied| applied.reply)
     }
 

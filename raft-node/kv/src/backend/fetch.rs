@@ -162,7 +162,7 @@ impl<'a> StoredValues<'a> {
         Ok(())
     }
 
-    fn key(&self, id: ChangeId) -> smallvec::SmallVec<[u8; 128]> {
+    fn key(&self, id: ChangeId) -> smallvec::SmallVec<u8, 128> {
         stored_key(self.space, Tag::Value.byte(), &id.encode())
     }
 }

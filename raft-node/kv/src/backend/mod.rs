@@ -234,7 +234,7 @@ impl Backend {
     }
 
     /// The database's key for one under a tag.
-    fn stored_key(&self, tag: u8, key: &[u8]) -> SmallVec<[u8; 128]> {
+    fn stored_key(&self, tag: u8, key: &[u8]) -> SmallVec<u8, 128> {
         stored_key(self.space, tag, key)
     }
 
@@ -244,8 +244,8 @@ impl Backend {
 }
 
 /// The database's key for one under a tag in this space.
-fn stored_key(space: GroupId, tag: u8, key: &[u8]) -> SmallVec<[u8; 128]> {
-    let mut stored = SmallVec::from_slice(&group_key(space, tag));
-    stored.extend_from_slice(key);
+fn stored_key(space: GroupId, tag: u8, key: &[u8]) -> SmallVec<u8, 128> {
+    let mut stored = SmallVec::from(&group_key(space, tag));
+    stored.extend(key);
     stored
 }

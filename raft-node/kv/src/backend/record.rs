@@ -37,7 +37,7 @@ impl Default for Value<'_> {
 }
 
 /// The bytes of a record between its first number and its inline value.
-pub(crate) type Numbers = SmallVec<[u8; 32]>;
+pub(crate) type Numbers = SmallVec<u8, 32>;
 
 impl<'a> Record<'a> {
     pub(crate) fn decode(stored: &'a [u8]) -> Option<Self> {
@@ -71,11 +71,11 @@ impl<'a> Record<'a> {
         let (mut first, mut numbers) = (mod_revision.cast_unsigned(), Numbers::new());
         if (create_revision, version, lease) != (mod_revision, 1, 0) {
             first |= LONG;
-            numbers.extend_from_slice([create_revision, version, lease].map(i64::to_be_bytes).as_flattened());
+            numbers.extend([create_revision, version, lease].map(i64::to_be_bytes).as_flattened());
         }
         if let Value::Separate { number, length } = value {
             first |= SEPARATE;
-            numbers.extend_from_slice([number, length].map(u32::to_be_bytes).as_flattened());
+            numbers.extend([number, length].map(u32::to_be_bytes).as_flattened());
         }
         (first, numbers, self.inline_value())
     }

@@ -162,10 +162,10 @@ impl Buffer {
     /// A lookup waits for memory three times in a row: for slot, key and value. Here each step is a short loop over all
     /// keys, so that the processor waits for many of them at the same time.
     pub(super) fn prefetch<'k>(&self, keys: impl Iterator<Item = &'k [u8]>) -> usize {
-        let hashes: SmallVec<[u32; AT_ONCE]> = keys.map(|key| self.hash(key)).collect();
+        let hashes: SmallVec<u32, AT_ONCE> = keys.map(|key| self.hash(key)).collect();
         // To compare the keys would wait for their records. A wrong one is only loaded in vain.
         let slots = hashes.iter().filter_map(|&hash| self.slots.find(widened(hash), |slot| slot.hash == hash));
-        let places: SmallVec<[Place; AT_ONCE]> = slots.map(|slot| slot.place).collect();
+        let places: SmallVec<Place, AT_ONCE> = slots.map(|slot| slot.place).collect();
         #[cfg(test)]
         PREFETCHED.with_borrow_mut(|all| all.push(places.len()));
         self.records.prefetch(places.iter().copied(), self.average_record());

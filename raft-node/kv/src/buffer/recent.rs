@@ -16,8 +16,6 @@ use super::key::Key;
 const MAX_VALUE: usize = 4 << 10;
 /// Memory that an entry takes besides the bytes of its key and value, roughly.
 const OVERHEAD: usize = 128;
-/// Assumed memory for a key and its value, in bytes: for a first guess of how many there will be.
-const LIKELY_BYTES: usize = 1 << 10;
 
 /// What the database said about a key.
 #[derive(Clone, Debug)]
@@ -58,8 +56,7 @@ impl Recent {
     /// Keeps about this many bytes. The tables of the cache never shrink: they take as much again, if many small values
     /// were followed by large ones.
     pub(crate) fn new(bytes: usize) -> Self {
-        let likely = bytes / LIKELY_BYTES;
-        let cache = Cache::with(likely, bytes as u64, Bytes, RandomState::default(), DefaultLifecycle::default());
+        let cache = Cache::with(bytes as u64, Bytes, RandomState::default(), DefaultLifecycle::default());
         Recent { cache, epoch: 0 }
     }
 
@@ -71,7 +68,7 @@ impl Recent {
     /// Brings what is known of these keys into the processor's cache. For up to about [`AT_ONCE`] that are needed next.
     pub(crate) fn prefetch<'k>(&self, keys: impl Iterator<Item = &'k [u8]>) {
         let known = keys.filter_map(|key| self.cache.peek(key)).filter(|found| found.epoch == self.epoch);
-        let values: SmallVec<[_; AT_ONCE]> = known.filter_map(|found| Some(found.value()?.1)).collect();
+        let values: SmallVec<_, AT_ONCE> = known.filter_map(|found| Some(found.value()?.1)).collect();
         cache_lines::load(values.iter().copied());
     }
 

@@ -181,7 +181,7 @@ const RUN: usize = 32;
 /// Invariant: all `outcomes` are for `sink`, in the order in which they were added.
 pub(crate) struct Delivery<'a> {
     sink: Option<Arc<dyn ReplySink>>,
-    outcomes: SmallVec<[(u64, Outcome<'a>); RUN]>,
+    outcomes: SmallVec<(u64, Outcome<'a>), RUN>,
     flusher: &'a mut Flusher,
     wakeups: &'a mut Wakeups,
 }
@@ -240,7 +240,7 @@ pub struct Applied {
 pub(crate) struct OneShot(Mutex<Fate>);
 
 /// The state machine's reply or answer, on its way to the caller.
-type Reply = SmallVec<[u8; 64]>;
+type Reply = SmallVec<u8, 64>;
 
 /// State of a request.
 enum Fate {
@@ -264,8 +264,8 @@ impl OneShot {
 
     fn tell(self: Arc<Self>, outcome: Outcome<'_>, wakeups: &mut Wakeups) {
         let result = match outcome {
-            Outcome::Applied { term, index, reply } => Ok((LogId::new(term, index), Reply::from_slice(reply))),
-            Outcome::Answered { answer } => Ok((LogId::ZERO, Reply::from_slice(answer))),
+            Outcome::Applied { term, index, reply } => Ok((LogId::new(term, index), Reply::from(reply))),
+            Outcome::Answered { answer } => Ok((LogId::ZERO, Reply::from(answer))),
             Outcome::Failed(error) => Err(error),
         };
         let mut fate = self.fate();

@@ -46,7 +46,7 @@ pub struct ReadRequest {
 }
 
 /// Requests that are sent together. A single one, as from a program that waits for each outcome, takes no allocation.
-pub(crate) type Batch<T> = SmallVec<[T; 1]>;
+pub(crate) type Batch<T> = SmallVec<T, 1>;
 
 /// A request from a handle to its group.
 #[derive(Debug)]

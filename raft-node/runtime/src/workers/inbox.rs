@@ -37,7 +37,7 @@ impl Drop for Guard<'_> {
 pub(crate) enum News {
     Group(Life, Internal),
     /// A sync is done: the newest write of each group in it.
-    Persisted(SmallVec<[(Life, WriteSeq); 2]>),
+    Persisted(SmallVec<(Life, WriteSeq), 2>),
     /// A group that was stopped, or was reserved and not opened, may be opened again: nothing of it is in memory, and
     /// no thread works for it.
     Gone(GroupId),

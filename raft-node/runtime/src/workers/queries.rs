@@ -75,7 +75,7 @@ pub(crate) fn answer_briefly<S: StateMachine>(
     while asked < reads.len() && !spent.is_enough() {
         if asked.is_multiple_of(QUERIES_AHEAD) && reads.len() - asked > 1 {
             let next = reads[asked..].iter().take(QUERIES_AHEAD).map(|read| &read.query[..]);
-            machine.prefetch(&next.collect::<SmallVec<[_; QUERIES_AHEAD]>>());
+            machine.prefetch(&next.collect::<SmallVec<_, QUERIES_AHEAD>>());
         }
         answer.clear();
         outcome = machine.query_promptly(&reads[asked].query, answer);
@@ -125,9 +125,9 @@ pub(crate) fn trimmed(mut reads: Vec<ReadRequest>) -> Vec<ReadRequest> {
 /// Short answers that wait to be handed over together: to copy one costs less than to take its sink's lock. They are on the stack, so a group needs no memory for them.
 #[derive(Default)]
 struct Held {
-    bytes: SmallVec<[u8; HELD_BYTES]>,
+    bytes: SmallVec<u8, HELD_BYTES>,
     /// Where each answer ends in `bytes`.
-    ends: SmallVec<[usize; QUERIES_AHEAD]>,
+    ends: SmallVec<usize, QUERIES_AHEAD>,
 }
 
 impl Held {
@@ -137,7 +137,7 @@ impl Held {
         let end = self.bytes.len() + answer.len();
         let fits = answer.len() <= SHORT && end <= HELD_BYTES && self.ends.len() + 1 < QUERIES_AHEAD;
         if fits {
-            self.bytes.extend_from_slice(answer);
+            self.bytes.extend(answer);
             self.ends.push(end);
         }
         fits

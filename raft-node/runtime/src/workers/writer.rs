@@ -21,7 +21,7 @@ use crate::base::request::Life;
 use crate::base::timings::Timings;
 
 /// Writes that are handed over together. A single one needs no allocation.
-pub(crate) type Writes = SmallVec<[(Life, Write); 1]>;
+pub(crate) type Writes = SmallVec<(Life, Write), 1>;
 
 /// A request to the writer.
 pub(crate) enum Order {

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, SystemTime};
 
-use maud::{DOCTYPE, Markup, PreEscaped, html};
+use maud::{DOCTYPE, Html, html};
 use raft_core::NodeId;
 use raft_node_api::protocol::NodeStatus;
 
@@ -86,7 +86,7 @@ impl Frame<'_> {
         self.around("Not ready", &content)
     }
 
-    fn around(&self, verdict: &str, content: &Markup) -> String {
+    fn around(&self, verdict: &str, content: &Html) -> String {
         let time =
             humantime::format_rfc3339_seconds(SystemTime::UNIX_EPOCH + Duration::from_secs(self.now.min(LATEST)));
         let page = html! {
@@ -97,7 +97,7 @@ impl Frame<'_> {
                     meta name="viewport" content="width=device-width, initial-scale=1";
                     @if !self.is_paused { meta http-equiv="refresh" content=(REFRESH_SECONDS); }
                     title { (verdict) " · " (plain(self.cluster)) " · node " (self.id) }
-                    style { (PreEscaped(include_str!("style.css"))) }
+                    style { (Html::from_already_escaped_const(include_str!("style.css"))) }
                 }
                 body {
                     header {
@@ -122,7 +122,7 @@ impl Frame<'_> {
         page.into_string()
     }
 
-    fn member(&self, survey: &Survey, id: NodeId, answer: Result<&NodeStatus, &String>, all: &[Problem]) -> Markup {
+    fn member(&self, survey: &Survey, id: NodeId, answer: Result<&NodeStatus, &String>, all: &[Problem]) -> Html {
         let member = survey.own.members.get(&id);
         // A hashed id gets its name when the page is finished.
         let name = member.map(|member| &member.name).filter(|_| !survey.advice.has_hashed_ids());
@@ -160,7 +160,7 @@ impl Frame<'_> {
         }
     }
 
-    fn details(&self, status: &NodeStatus) -> Markup {
+    fn details(&self, status: &NodeStatus) -> Html {
         let (all, free) = (counter(status, "disk.size_bytes"), counter(status, "disk.free_bytes"));
         let applied = status.applied_index;
         let used = 100.0 * all.saturating_sub(free) as f64 / all.max(1) as f64;
@@ -215,12 +215,12 @@ fn class(severity: Option<Severity>) -> &'static str {
     }
 }
 
-fn row(name: &str, value: &str) -> Markup {
+fn row(name: &str, value: &str) -> Html {
     html! { dt { (name) } dd { (plain(value)) } }
 }
 
 /// Text in which commands stand between backticks.
-fn prose(text: &str) -> Markup {
+fn prose(text: &str) -> Html {
     html! {
         @for (at, part) in plain(text).split('`').enumerate() {
             @if at % 2 == 1 { code { (part) } } @else { (part) }
@@ -228,7 +228,7 @@ fn prose(text: &str) -> Markup {
     }
 }
 
-fn chart(chart: &Chart) -> Markup {
+fn chart(chart: &Chart) -> Html {
     let bars = chart.bars.iter().map(|bar| {
         let (left, right, top) = (bar.left * 100.0, bar.right * 100.0, 100.0 - bar.height * 100.0);
         format!("M{left:.2} 100V{top:.1}H{right:.2}V100Z")
