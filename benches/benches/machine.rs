@@ -19,7 +19,7 @@ use raft_core::{Entries, EntryKind, LogIndex, NodeId, Segment, Term};
 use raft_node::kv::{Answer, Command, KvIdentity, KvOptions, KvStore, MAX_SESSIONS, Query};
 use raft_node::{Cut, Replies, StateMachine};
 use rand::rngs::SmallRng;
-use rand::{RngCore, SeedableRng};
+use rand::{Rng, SeedableRng};
 use tempfile::TempDir;
 
 /// Keys in the store.
@@ -302,7 +302,7 @@ mod cold {
     use raft_node::kv::{Command, KvOptions, KvStore, Query};
     use rand::rngs::SmallRng;
     use rand::seq::SliceRandom;
-    use rand::{Rng, RngCore, SeedableRng};
+    use rand::{Rng, RngExt, SeedableRng};
     use tempfile::TempDir;
 
     use super::{apply, files, key, new_store, settle, write_snapshot};

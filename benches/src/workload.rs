@@ -7,7 +7,7 @@ use raft_node::Consistency;
 use raft_node::client::protocol::Request;
 use raft_node::kv::{Command, Query};
 use rand::rngs::SmallRng;
-use rand::{Rng, RngCore, SeedableRng};
+use rand::{Rng, RngExt, SeedableRng};
 
 /// Beginning of each key; its number follows.
 const PREFIX: &str = "bench/";

@@ -4,7 +4,7 @@ use std::io;
 use std::sync::mpsc::{Receiver, Sender};
 use std::time::{Duration, Instant};
 
-use rand::Rng;
+use rand::RngExt;
 
 /// Bytes of the largest packet, as on an Ethernet.
 pub(super) const MTU: usize = 1500;
@@ -29,7 +29,7 @@ impl Link {
         self,
         mut receive: impl FnMut(&mut [u8]) -> io::Result<usize>,
         queue: &Sender<Packet>,
-        mut random: impl Rng,
+        mut random: impl RngExt,
     ) -> io::Result<()> {
         let mut buffer = [0; MTU];
         loop {

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use rand::Rng;
+use rand::RngExt;
 
 use crate::raft::Raft;
 use crate::state::{RoleState, Votes};

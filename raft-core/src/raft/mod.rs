@@ -20,7 +20,7 @@ mod status;
 mod transfer;
 
 use rand::rngs::SmallRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use crate::flow::Lag;
 use crate::log::{Durability, Log, Memberships};

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use quinn::{ClientConfig, Connection};
 use raft_core::NodeId;
-use rand::Rng;
+use rand::RngExt;
 use tokio::task::JoinSet;
 
 use crate::quic::endpoint::{Shared, origin};

@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use quinn::{ConnectionId, ConnectionIdGenerator, EndpointConfig};
 use quinn_proto::InvalidCid;
-use rand::RngCore;
+use rand::Rng;
 use ring::hmac;
 
 use crate::tls::pki::{PkiError, write_file};

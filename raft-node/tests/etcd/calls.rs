@@ -12,7 +12,7 @@ use raft_node_etcd_proto::etcdserverpb::watch_request::RequestUnion;
 use raft_node_etcd_proto::etcdserverpb::{
     LeaseKeepAliveRequest, LeaseKeepAliveResponse, WatchCreateRequest, WatchRequest,
 };
-use rand::RngCore as _;
+use rand::Rng as _;
 use tokio::time::timeout;
 use tonic::{Code, Request, Status};
 

@@ -19,7 +19,7 @@ use raft_node_etcd_proto::etcdserverpb::{LeaseLeasesRequest, LeaseRevokeRequest,
 use raft_node_etcd_proto::etcdserverpb::{WatchCancelRequest, WatchCreateRequest, WatchProgressRequest, WatchResponse};
 use raft_node_etcd_proto::mvccpb::Event;
 use raft_node_kv::commands::{self, KeyRange, Query, Range, Slice};
-use rand::Rng as _;
+use rand::RngExt as _;
 use rand::rngs::StdRng;
 use rustix::process::Signal;
 use serde_json::Value;

@@ -6,7 +6,7 @@ use raft_node_etcd_proto::etcdserverpb::request_op::Request as Op;
 use raft_node_etcd_proto::etcdserverpb::{CompactionRequest, Compare, DeleteRangeRequest, LeaseGrantRequest};
 use raft_node_etcd_proto::etcdserverpb::{PutRequest, RangeRequest, RequestOp, TxnRequest, WatchCreateRequest};
 use rand::rngs::StdRng;
-use rand::{Rng as _, SeedableRng as _};
+use rand::{RngExt as _, SeedableRng as _};
 
 /// At most twelve: up to that number, etcd's sort leaves keys that sort alike in their order, as ours always does.
 const KEYS: [&[u8]; 12] =

@@ -6,7 +6,7 @@ use std::process::Command;
 
 use raft_core::NodeId;
 use raft_node::Consistency;
-use rand::RngCore as _;
+use rand::Rng as _;
 use rocksdb::{DB, Options, SstFileWriter};
 
 use crate::cluster::Cluster;

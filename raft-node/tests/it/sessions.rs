@@ -9,7 +9,7 @@ use raft_core::NodeId;
 use raft_node::Consistency;
 use raft_node::client::{CasOutcome, Client, Error};
 use rand::rngs::SmallRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use tokio::net::UdpSocket;
 use tokio::task::JoinSet;
 

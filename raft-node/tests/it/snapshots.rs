@@ -11,7 +11,7 @@ use raft_node::Consistency;
 use raft_node::client::Client;
 use raft_node::client::protocol::NodeStatus;
 use rand::rngs::SmallRng;
-use rand::{RngCore, SeedableRng};
+use rand::{Rng, SeedableRng};
 use tokio::task::JoinSet;
 
 use crate::cluster::Cluster;

@@ -24,8 +24,8 @@ use std::time::Instant;
 
 use parking_lot::{Mutex, RwLock};
 use raft_core::{GroupId, HardState, LogId, LogIndex, NodeId, Write};
-use rand::TryRngCore;
-use rand::rngs::OsRng;
+use rand::TryRng;
+use rand::rngs::SysRng;
 
 use active::Active;
 use file::{Fill, PAGE, SegmentFile, Title};
@@ -660,7 +660,7 @@ fn check_dir(dir: &Path, marks: &MarkFile) -> Result<(), StorageError> {
 fn create(dir: &Path, owner: &Identity, limit: u64) -> Result<Replayed, StorageError> {
     let failed = |error| StorageError::engine("create the journal", error);
     let mut random = [0; 16];
-    OsRng
+    SysRng
         .try_fill_bytes(&mut random)
         .map_err(|error| StorageError::engine("draw a random number", error.to_string()))?;
     let journal = u128::from_be_bytes(random);

@@ -6,8 +6,8 @@ use std::os::unix::fs::DirBuilderExt;
 use std::path::Path;
 use std::sync::Arc;
 
-use rand::TryRngCore;
-use rand::rngs::OsRng;
+use rand::TryRng;
+use rand::rngs::SysRng;
 use rocksdb::{ColumnFamilyDescriptor, DB, ErrorKind, IteratorMode, WriteOptions};
 
 use super::catalog::Catalog;
@@ -182,7 +182,7 @@ fn check_empty<S: AsRef<str>>(db: &DB, dir: &Path, families: &[S]) -> Result<(),
 /// Draws an incarnation and stores it with the identity, in place of any earlier one.
 pub(super) fn begin_life(db: &DB, identity: &Identity, format: u32) -> Result<u128, StorageError> {
     let mut random = [0; 16];
-    OsRng
+    SysRng
         .try_fill_bytes(&mut random)
         .map_err(|error| StorageError::engine("draw a random number", error.to_string()))?;
     let incarnation = u128::from_be_bytes(random);

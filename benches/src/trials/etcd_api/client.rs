@@ -16,7 +16,7 @@ use raft_node_etcd_proto::etcdserverpb::{
 };
 use raft_node_etcd_proto::mvccpb::KeyValue;
 use rand::rngs::SmallRng;
-use rand::{Rng as _, RngCore as _, SeedableRng as _};
+use rand::{Rng as _, RngExt as _, SeedableRng as _};
 use tokio::task::JoinSet;
 
 use crate::meter::{BUSY, Meter};

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use raft_core::{Config, Instant, NodeId};
 use rand::rngs::SmallRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use super::cluster::{Cluster, FAR, MIB, Node, RATE};
 

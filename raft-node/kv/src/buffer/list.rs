@@ -195,7 +195,7 @@ impl List {
 mod tests {
     use rand::rngs::SmallRng;
     use rand::seq::SliceRandom as _;
-    use rand::{Rng as _, SeedableRng as _};
+    use rand::{RngExt as _, SeedableRng as _};
 
     use super::*;
 

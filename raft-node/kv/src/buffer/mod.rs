@@ -268,7 +268,7 @@ mod tests {
     use std::collections::BTreeMap;
 
     use rand::rngs::SmallRng;
-    use rand::{Rng, SeedableRng};
+    use rand::{RngExt, SeedableRng};
 
     use super::key::tricky_keys;
     use super::*;

@@ -9,7 +9,7 @@ use parking_lot::Mutex;
 use raft_core::{LogId, Membership, NodeId, Segment, Term};
 use raft_node_api::sessions::{Route, Session};
 use rand::rngs::StdRng;
-use rand::{Rng as _, SeedableRng as _};
+use rand::{RngExt as _, SeedableRng as _};
 
 use super::*;
 use crate::disk::{DiskApp, OnDisk, Record, SnapshotWriter};

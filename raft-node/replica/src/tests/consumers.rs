@@ -9,7 +9,7 @@ use parking_lot::Mutex;
 use raft_core::{LogIndex, NodeId};
 use raft_node_remote::{Change, Remote};
 use rand::rngs::StdRng;
-use rand::{Rng as _, SeedableRng as _};
+use rand::{RngExt as _, SeedableRng as _};
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 

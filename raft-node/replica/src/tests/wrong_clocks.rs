@@ -6,7 +6,7 @@ use futures_util::future::join_all;
 use raft_core::NodeId;
 use raft_node_cluster::status::APP_TIME;
 use rand::rngs::StdRng;
-use rand::{Rng as _, SeedableRng as _};
+use rand::{RngExt as _, SeedableRng as _};
 use tokio::time::sleep;
 
 use super::{Alarms, Command, POLL_INTERVAL, YEAR, cluster, make_leader, restart_all, soon, system_time};

@@ -174,7 +174,7 @@ impl Doorkeeper {
             let groups = state.groups.iter().filter(|(_, known)| has_joined && known.members.contains(&joined));
             let groups = groups.map(|(group, known)| (*group, known.at));
             // Chosen at random, since a peer may be behind in any of them, and not all may fit.
-            let belongs_to = groups.choose_multiple(&mut rand::rng(), Incarnation::MAX_GROUPS);
+            let belongs_to = groups.sample(&mut rand::rng(), Incarnation::MAX_GROUPS);
             Incarnation { data_dir, belongs_to }
         }))
     }

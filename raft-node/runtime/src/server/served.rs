@@ -6,7 +6,7 @@ use std::sync::Arc;
 use parking_lot::{Mutex, MutexGuard};
 use raft_core::{GroupId, NodeId};
 use raft_node_api::protocol::Response;
-use rand::Rng;
+use rand::RngExt;
 
 use crate::handle::Raft;
 use crate::node_handle::Node;
@@ -69,7 +69,7 @@ impl Served {
 
 /// Now and then forgets the groups that have stopped. A call looks at fewer than [`SWEPT`] groups on average, however
 /// many there are.
-fn sweep<T>(known: &mut BTreeMap<GroupId, T>, rng: &mut impl Rng, mut has_stopped: impl FnMut(&T) -> bool) {
+fn sweep<T>(known: &mut BTreeMap<GroupId, T>, rng: &mut impl RngExt, mut has_stopped: impl FnMut(&T) -> bool) {
     if rng.random_range(0..=known.len()) < SWEPT {
         known.retain(|_, group| !has_stopped(group));
     }

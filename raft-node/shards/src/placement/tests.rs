@@ -3,7 +3,7 @@ use std::collections::BTreeSet;
 use raft_core::LogIndex;
 use raft_node_replica::App;
 use rand::rngs::SmallRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use super::*;
 use crate::map::Reported;

@@ -2,7 +2,7 @@ use std::collections::BTreeMap;
 
 use raft_node_replica::App;
 use rand::rngs::SmallRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use super::CopyStep::{Delete, Found, Join, Missing, Nothing, Serve, SetAside, Vacate};
 use super::*;

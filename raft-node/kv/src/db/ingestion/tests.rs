@@ -3,7 +3,7 @@ use std::sync::Arc;
 
 use raft_core::{LogId, LogIndex, Term};
 use rand::rngs::SmallRng;
-use rand::{RngCore as _, SeedableRng as _};
+use rand::{Rng as _, SeedableRng as _};
 use rocksdb::perf::{PerfContext, PerfMetric, PerfStatsLevel, set_perf_stats};
 use rocksdb::{BottommostLevelCompaction, CompactOptions, LiveFile};
 

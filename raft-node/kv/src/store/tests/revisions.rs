@@ -8,7 +8,7 @@ use raft_core::{EntryKind, LogIndex, Membership, NodeId, Segment, SnapshotMeta, 
 use raft_node_api::{Replies, StateMachine as _, Work};
 use rand::rngs::SmallRng;
 use rand::seq::IndexedRandom as _;
-use rand::{Rng as _, SeedableRng as _};
+use rand::{RngExt as _, SeedableRng as _};
 use serde::de::DeserializeOwned;
 use tempfile::TempDir;
 

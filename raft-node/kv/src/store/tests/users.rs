@@ -3,7 +3,7 @@
 use bytes::{Bytes, BytesMut};
 use raft_node_api::StateMachine as _;
 use rand::rngs::SmallRng;
-use rand::{Rng as _, SeedableRng as _};
+use rand::{RngExt as _, SeedableRng as _};
 
 use super::revisions::{Node, all, delete};
 use crate::auth::{Caller, Change, PasswordHash, Permission, ROOT};

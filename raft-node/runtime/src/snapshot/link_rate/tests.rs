@@ -1,7 +1,7 @@
 //! Tests of a [`LinkRate`] in a model of a link, and of a transport that smooths its round trips.
 
 use rand::rngs::SmallRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use super::*;
 
