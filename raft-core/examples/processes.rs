@@ -58,7 +58,7 @@ pub(crate) fn run(arguments: &[String]) -> Result {
     let socket = UdpSocket::bind(peers.get(&id).ok_or("the id has no address")?)?;
     let inbox = listen(socket.try_clone()?);
     // Errors count as lost packets: the core repeats itself.
-    let send = |to, packet: Packet| socket.send_to(&postcard::to_stdvec(&packet).ok()?, peers.get(&to)?).ok();
+    let send = |to, packet: Packet| socket.send_to(&postcard::to_vec(&packet).ok()?, peers.get(&to)?).ok();
 
     // A killed process may have renamed a file without making that durable.
     fs::File::open(dir).map_err(|error| format!("{}: {error}", dir.display()))?.sync_all()?;
@@ -193,7 +193,7 @@ fn load<T: Default + DeserializeOwned>(dir: &Path, name: &str) -> Result<T> {
 /// Replaces a file durably. A crash leaves the old file or the new one.
 fn store(dir: &Path, name: &str, value: &impl Serialize) -> Result {
     let mut file = fs::File::create(dir.join("new"))?;
-    file.write_all(&postcard::to_stdvec(value)?)?;
+    file.write_all(&postcard::to_vec(value)?)?;
     file.sync_all()?;
     fs::rename(dir.join("new"), dir.join(name))?;
     Ok(fs::File::open(dir)?.sync_all()?)

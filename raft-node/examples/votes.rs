@@ -71,7 +71,7 @@ impl StateMachine for Votes {
 
 impl Cut for Votes {
     fn write_to(self: Box<Self>, out: &mut dyn Write) -> io::Result<()> {
-        out.write_all(&postcard::to_stdvec(&self.counts).map_err(io::Error::other)?)
+        out.write_all(&postcard::to_vec(&self.counts).map_err(io::Error::other)?)
     }
 }
 

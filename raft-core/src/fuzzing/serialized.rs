@@ -45,7 +45,7 @@ fn read_near<T>(value: &T, choices: &mut Choices<'_>) -> Option<T>
 where
     T: Serialize + DeserializeOwned + PartialEq + Debug,
 {
-    let mut bytes = postcard::to_stdvec(value).expect("every value can be serialised");
+    let mut bytes = postcard::to_vec(value).expect("every value can be serialised");
     if choices.chance(1, 4) {
         bytes = choices.bytes(255).to_vec();
     }
@@ -55,7 +55,7 @@ where
         bytes.splice(at..end, choices.bytes(10).iter().copied());
     }
     let read: T = postcard::from_bytes(&bytes).ok()?;
-    let again = postcard::to_stdvec(&read).expect("every value can be serialised");
+    let again = postcard::to_vec(&read).expect("every value can be serialised");
     assert_eq!(postcard::from_bytes(&again).as_ref(), Ok(&read), "what was accepted can be passed on");
     Some(read)
 }

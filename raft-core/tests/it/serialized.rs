@@ -33,15 +33,15 @@ fn snapshot() -> SnapshotReceived {
 
 #[track_caller]
 fn comes_back<T: Serialize + DeserializeOwned + PartialEq + Debug>(value: &T) {
-    assert_eq!(&postcard::from_bytes::<T>(&postcard::to_stdvec(value).unwrap()).unwrap(), value);
+    assert_eq!(&postcard::from_bytes::<T>(&postcard::to_vec(value).unwrap()).unwrap(), value);
 }
 
 /// Whether the checks of `T` accept the bytes of `fields`. In postcard, a struct has the bytes of a tuple of its fields.
 #[track_caller]
 fn accepts<T: DeserializeOwned>(fields: impl Serialize) -> bool {
-    match postcard::from_bytes::<T>(&postcard::to_stdvec(&fields).unwrap()) {
+    match postcard::from_bytes::<T>(&postcard::to_vec(&fields).unwrap()) {
         Ok(_) => true,
-        Err(postcard::Error::SerdeDeCustom) => false,
+        Err(postcard::DeserializerError::Custom(_)) => false,
         Err(other) => panic!("the fields are not those of the type: {other}"),
     }
 }

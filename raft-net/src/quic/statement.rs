@@ -34,7 +34,7 @@ pub(crate) fn chain(connection: &Connection) -> Vec<CertificateDer<'static>> {
 /// Sends a short `value` as a stream of its own. If the connection is lost, its next use tells why.
 pub(crate) async fn send(connection: &Connection, value: &impl Serialize) {
     // Writing to memory does not fail.
-    let bytes = postcard::to_stdvec(value).unwrap_or_default();
+    let bytes = postcard::to_vec(value).unwrap_or_default();
     if let Ok(mut stream) = connection.open_uni().await {
         // The stream ends when it is dropped.
         let _ = stream.write_all(&bytes).await;

@@ -5,6 +5,8 @@
 //! first frame of every stream is a [`Preface`]. The ALPN token names the version of all of this; `tests/golden` pins
 //! it.
 
+use std::convert::Infallible;
+
 use bytes::{Bytes, BytesMut};
 use raft_core::{
     AppendAck, AppendEntries, AppendReject, Entries, Envelope, GroupId, Heartbeat, HeartbeatReply, LogId, LogIndex,
@@ -249,15 +251,17 @@ fn put<T: Serialize>(out: &mut BytesMut, value: &T) {
     struct Tail<'a>(&'a mut BytesMut);
     impl postcard::ser_flavors::Flavor for Tail<'_> {
         type Output = ();
-        fn try_push(&mut self, byte: u8) -> postcard::Result<()> {
+        type PushError = Infallible;
+        type FinalizeError = Infallible;
+        fn try_push(&mut self, byte: u8) -> Result<(), Infallible> {
             self.0.extend_from_slice(&[byte]);
             Ok(())
         }
-        fn try_extend(&mut self, bytes: &[u8]) -> postcard::Result<()> {
+        fn try_extend(&mut self, bytes: &[u8]) -> Result<(), Infallible> {
             self.0.extend_from_slice(bytes);
             Ok(())
         }
-        fn finalize(self) -> postcard::Result<()> {
+        fn finalize(self) -> Result<(), Infallible> {
             Ok(())
         }
     }

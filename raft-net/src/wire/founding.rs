@@ -153,9 +153,9 @@ mod tests {
         }
         let question =
             Question { data_dir: 7, founding: Some(id), claim: Some(Claim { served_millis: 5, age_millis: Some(6) }) };
-        assert_eq!(postcard::to_stdvec(&question).unwrap(), [7, 1, 0x82, 2, 1, 5, 1, 6]);
+        assert_eq!(postcard::to_vec(&question).unwrap(), [7, 1, 0x82, 2, 1, 5, 1, 6]);
         assert_eq!(postcard::from_bytes(&[7, 1, 0x82, 2]), Ok(Question { claim: None, ..question }));
         let answer = Answer { has_committed: true, admits: false, was_recovered: true };
-        assert_eq!(postcard::to_stdvec(&answer).unwrap(), [1, 0, 1]);
+        assert_eq!(postcard::to_vec(&answer).unwrap(), [1, 0, 1]);
     }
 }

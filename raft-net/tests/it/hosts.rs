@@ -149,7 +149,7 @@ impl Authority {
         let connecting = Endpoint::client(any_port(source)).unwrap().connect_with(config, address, TWO).unwrap();
         let connection = soon("the handshake", connecting).await.map_err(|error| error.to_string())?;
         if let Ok(mut stream) = connection.open_uni().await {
-            let _ = stream.write_all(&postcard::to_stdvec(&stated).unwrap()).await;
+            let _ = stream.write_all(&postcard::to_vec(&stated).unwrap()).await;
         }
         super::support::state_no_founding(&connection).await;
         Ok(connection)

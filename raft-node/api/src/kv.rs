@@ -3,6 +3,8 @@
 //! The encoding is postcard: a variant number, then the fields; lengths and numbers as LEB128, keys and values as they are.
 //! Variants are only ever appended, never reordered: these bytes lie in logs on disk.
 
+use std::convert::Infallible;
+
 use bytes::{Bytes, BytesMut};
 use postcard::ser_flavors::{Flavor, Size};
 use serde::{Deserialize, Serialize};
@@ -356,13 +358,12 @@ pub fn check_key(key: &[u8]) -> Result<(), Refusal> {
 
 /// Nothing may be left over: otherwise two byte strings would mean the same command, and damage could go unnoticed.
 fn decode<'a, T: Deserialize<'a>>(bytes: &'a [u8], what: &'static str) -> Result<T, DecodeError> {
-    match postcard::take_from_bytes(bytes) {
-        Ok((value, [])) => Ok(value),
-        _ => Err(DecodeError(what)),
-    }
+    postcard::from_bytes_exact(bytes).map_err(|_| DecodeError(what))
 }
 
-fn encode<T: Serialize>(value: &T, buf: &mut BytesMut) {
+/// Appends the encoding of `value` to `buf`. For the store, whose other commands are encoded alike.
+#[doc(hidden)]
+pub fn encode<T: Serialize>(value: &T, buf: &mut BytesMut) {
     serialize(value, Append(buf));
 }
 
@@ -388,18 +389,20 @@ struct Append<'a>(&'a mut BytesMut);
 
 impl Flavor for Append<'_> {
     type Output = ();
+    type PushError = Infallible;
+    type FinalizeError = Infallible;
 
-    fn try_extend(&mut self, data: &[u8]) -> postcard::Result<()> {
+    fn try_extend(&mut self, data: &[u8]) -> Result<(), Infallible> {
         self.0.extend_from_slice(data);
         Ok(())
     }
 
-    fn try_push(&mut self, data: u8) -> postcard::Result<()> {
+    fn try_push(&mut self, data: u8) -> Result<(), Infallible> {
         self.0.extend_from_slice(&[data]);
         Ok(())
     }
 
-    fn finalize(self) -> postcard::Result<()> {
+    fn finalize(self) -> Result<(), Infallible> {
         Ok(())
     }
 }

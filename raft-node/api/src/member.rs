@@ -28,7 +28,7 @@ impl MemberInfo {
         let MemberInfo { address, name } = self;
         // Without a name the address stands alone, as versions without names write it. Serializing to memory does not
         // fail.
-        let bytes = if name.is_empty() { postcard::to_stdvec(address) } else { postcard::to_stdvec(self) };
+        let bytes = if name.is_empty() { postcard::to_vec(address) } else { postcard::to_vec(self) };
         bytes.unwrap_or_default().into()
     }
 

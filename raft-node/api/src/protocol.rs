@@ -524,7 +524,7 @@ impl Frame {
                 return Err(FrameError::TooLong { length: body.len(), limit: MAX_CHANGE });
             }
             MEMBER => {
-                let Ok((change, [])) = postcard::take_from_bytes(&body) else { return Err(FrameError::Body(kind)) };
+                let change = postcard::from_bytes_exact(&body).map_err(|_| FrameError::Body(kind))?;
                 Request::Member { group, change }
             }
             TRANSFER => {
@@ -638,7 +638,7 @@ impl Request {
                 frame(out, id, BACKUP, &[numbers.as_flattened(), &[piece.may_be_stale.into()]])
             }
             Request::Member { group, change } => {
-                let change = postcard::to_stdvec(change).ok()?;
+                let change = postcard::to_vec(change).ok()?;
                 frame(out, id, MEMBER, &[&group.0.to_le_bytes(), &change])
             }
             Request::Transfer { group, to } => {
@@ -717,7 +717,7 @@ fn encode_busy(id: u64, retry_after: Duration, out: &mut BytesMut) {
 
 fn encode_parts<T: Serialize>(id: u64, kind: u8, parts: &T, out: &mut BytesMut) {
     // Writing plain numbers and a short text to memory does not fail; an empty body would only be refused by the client.
-    let body = postcard::to_stdvec(parts).unwrap_or_default();
+    let body = postcard::to_vec(parts).unwrap_or_default();
     let _ = frame(out, id, kind, &[&body]);
 }
 

@@ -43,7 +43,7 @@ impl Client {
     pub async fn status_of_any(&self) -> Result<NodeStatus, Error> {
         let (body, _) =
             self.run(&Request::Status { group: self.inner.group }, Copies::AreHarmless, self.span()).await?;
-        postcard::from_bytes(&body).map(printable).map_err(|error| Error::BadAnswer(error.to_string()))
+        postcard::from_bytes(&body).map(printable).map_err(|error| Error::BadAnswer(format!("{error:?}")))
     }
 
     /// Asks the nodes that are connected why they cannot serve, and does not wait for them.

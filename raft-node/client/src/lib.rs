@@ -314,7 +314,7 @@ impl Client {
         }
         let request = Request::Member { group: self.inner.group, change: Box::new(change) };
         let (body, _) = self.run(&request, Copies::Count, self.span()).await?;
-        postcard::from_bytes(&body).map_err(|e| Error::BadAnswer(e.to_string()))
+        postcard::from_bytes(&body).map_err(|e| Error::BadAnswer(format!("{e:?}")))
     }
 
     /// Transfers leadership to `to`, or to the node that can take over soonest. Returns the new leader.
@@ -342,7 +342,7 @@ impl Client {
     /// [`Error::Timeout`] when it cannot be reached.
     pub async fn status(&self, node: NodeId) -> Result<NodeStatus, Error> {
         let body = self.ask(node, &Request::Status { group: self.inner.group }, self.span()).await?;
-        postcard::from_bytes(&body).map(printable).map_err(|e| Error::BadAnswer(e.to_string()))
+        postcard::from_bytes(&body).map(printable).map_err(|e| Error::BadAnswer(format!("{e:?}")))
     }
 
     /// Has one node make a snapshot of what it has applied, and compact its log. Returns the index of the last entry in

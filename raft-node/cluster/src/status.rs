@@ -55,7 +55,7 @@ pub async fn fetch_group(
 ) -> Result<NodeStatus, Miss> {
     let body = judge(node, forwarder.ask(node, &Request::Status { group }, end).await)?;
     postcard::from_bytes(&body)
-        .map_err(|error| Miss::Refused(format!("the status of node {node} cannot be decoded: {error}")))
+        .map_err(|error| Miss::Refused(format!("the status of node {node} cannot be decoded: {error:?}")))
 }
 
 /// The founding id that the node is bound to.

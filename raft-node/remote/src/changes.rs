@@ -90,10 +90,11 @@ impl<C: DeserializeOwned, R: DeserializeOwned, Q, A> RemoteChanges<C, R, Q, A> {
 async fn poll(client: Client, after: LogIndex) -> Result<Found, ReplicaError> {
     // The rest of the timeout is for the way to the node, and for another node if that one fails.
     let wait = client.timeout() / 3;
-    let unusable = |error: postcard::Error| ReplicaError::Refused(format!("the changes cannot be read: {error}"));
-    let body = postcard::to_extend(&Poll { after, wait }, wire::WATCH.to_vec()).map_err(unusable)?;
+    let unusable = |error: &dyn fmt::Debug| ReplicaError::Refused(format!("the changes cannot be read: {error:?}"));
+    let body = postcard::serialize_with_flavor(&Poll { after, wait }, wire::WATCH.to_vec())
+        .map_err(|error| unusable(&error))?;
     let answer = client.read(body.into(), Consistency::Linearizable).await.map_err(ReplicaError::of_read)?;
-    postcard::from_bytes(&answer).map_err(unusable)
+    postcard::from_bytes(&answer).map_err(|error| unusable(&error))
 }
 
 impl<C, R, Q, A> fmt::Debug for RemoteChanges<C, R, Q, A> {

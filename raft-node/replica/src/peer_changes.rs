@@ -75,7 +75,7 @@ pub(super) fn answer(shared: &Shared, caller: &str, request: &Request) -> Option
     let Request::Read { query, .. } = request else { return None };
     let after = LogIndex(u64::from_le_bytes(query.strip_prefix(&TAG)?.try_into().ok()?));
     ClientConnection::node_named(caller)?;
-    let response = match postcard::to_stdvec(&shared.feed.page_after(after)) {
+    let response = match postcard::to_vec(&shared.feed.page_after(after)) {
         Ok(answer) => Response::Done(answer.into()),
         Err(error) => Response::BadRequest(format!("the changes cannot be encoded: {error}")),
     };

@@ -110,8 +110,8 @@ impl Keys {
             sessions_checksum: self.sessions_checksum,
         };
         let (tag, header) = match progress.time {
-            None => (TAG, postcard::to_stdvec(&header)),
-            Some(time) => (TAG_WITH_TIME, postcard::to_stdvec(&(header, stamp::nanos(time)))),
+            None => (TAG, postcard::to_vec(&header)),
+            Some(time) => (TAG_WITH_TIME, postcard::to_vec(&(header, stamp::nanos(time)))),
         };
         // Numbers and bytes can always be encoded.
         let header = header.unwrap_or_default();

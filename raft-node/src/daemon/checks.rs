@@ -40,7 +40,7 @@ impl StoreComparison {
         let own = store.checksum();
         if let (Some(own @ Checksum { value: Some(_), index, .. }), Some(reports)) = (own, raft.reports()) {
             // Numbers can always be encoded.
-            let peers = reports.on_topic(TOPIC).exchange(&postcard::to_stdvec(&own).unwrap_or_default().into());
+            let peers = reports.on_topic(TOPIC).exchange(&postcard::to_vec(&own).unwrap_or_default().into());
             if let Some(majority) = outvoted(own, &peers, checks, membership) {
                 let majority = majority.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ");
                 let what = format!(
@@ -86,7 +86,7 @@ mod tests {
         let is_damaged = |others: [(Checksum, u64); 2]| {
             let (mut checks, mut peers) = (Checks::default(), BTreeMap::new());
             for (id, (checksum, equal_at)) in [2, 3].map(NodeId).into_iter().zip(others) {
-                peers.insert(id, Some(postcard::to_stdvec(&checksum).unwrap().into()));
+                peers.insert(id, Some(postcard::to_vec(&checksum).unwrap().into()));
                 checks.equal.insert(id, LogIndex(equal_at));
             }
             outvoted(own, &peers, &checks, &Membership::of_voters([1, 2, 3].map(NodeId))).is_some()

@@ -63,7 +63,7 @@ pub fn responses(data: &[u8]) -> bool {
             encode_done(id, body, &mut short);
             assert_eq!(short, again);
             if let Ok(status) = postcard::from_bytes::<NodeStatus>(body) {
-                let bytes = postcard::to_stdvec(&status).expect("it fits into memory");
+                let bytes = postcard::to_vec(&status).expect("it fits into memory");
                 assert_eq!(postcard::from_bytes(&bytes), Ok(status));
             }
         }

@@ -35,7 +35,7 @@ pub(crate) fn refers_to(node: u64, address: &str) -> Deed {
 }
 
 pub(crate) fn status(status: &NodeStatus) -> Deed {
-    Say(Response::Done(postcard::to_stdvec(status).expect("it can be encoded").into()))
+    Say(Response::Done(postcard::to_vec(status).expect("it can be encoded").into()))
 }
 
 /// Answers of a node that has this status and does not lead.

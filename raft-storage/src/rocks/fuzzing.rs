@@ -165,7 +165,7 @@ pub fn manifest(data: &[u8]) -> bool {
         let (number, size) = (choices.number(7), choices.number(1000));
         let (keys, property) = ([choices.bytes(8), choices.bytes(8)], (choices.between(2, 70), choices.bytes(8)));
         let field = (NEW_FILE, 0u64, number, size, keys, [0u64; 2], property, NO_MORE);
-        record = postcard::to_extend(&field, record).expect("a vector has room");
+        postcard::to_extend(&field, &mut record).expect("a vector has room");
         numbers.push(number);
         sizes.push(size);
     }

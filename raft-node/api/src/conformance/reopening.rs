@@ -125,7 +125,7 @@ mod tests {
             let applied = if self.forgets == Forgets::Index { 0 } else { self.applied };
             let count = if self.forgets == Forgets::State { 0 } else { self.commands };
             let restored = self.restored.filter(|_| self.forgets != Forgets::Restore);
-            fs::write(&self.file, postcard::to_stdvec(&(applied, count, restored)).unwrap())
+            fs::write(&self.file, postcard::to_vec(&(applied, count, restored)).unwrap())
         }
     }
 

@@ -118,7 +118,7 @@ fn the_status_is_fixed() {
         metrics: [("m".to_owned(), 300)].into(),
         ..NodeStatus::default()
     };
-    let bytes = postcard::to_stdvec(&status).unwrap();
+    let bytes = postcard::to_vec(&status).unwrap();
     assert_eq!(bytes, b"\0\x01c\x01v\0\0\x01\x02\0\0\0\0\x01\x02\x01r\x01a\0\x04\0\0\0\x01\x03\x01\x02\x01\0\x03\0\x01n\x01\x02\x01\x05\x06\0\0\x01\x01m\xac\x02");
 }
 

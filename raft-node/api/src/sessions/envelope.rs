@@ -71,13 +71,13 @@ impl<'a> Answer<'a> {
 }
 
 pub(super) fn encode<T: Serialize>(value: &T, begun: Vec<u8>) -> Vec<u8> {
-    postcard::to_extend(value, begun)
+    postcard::serialize_with_flavor(value, begun)
         .expect("writing to memory cannot fail, and these types serialize without an error of their own")
 }
 
 /// Decodes a value that takes up all the bytes. If some could be left over, two byte strings would mean the same.
 fn decode<'a, T: Deserialize<'a>>(bytes: &'a [u8]) -> Option<T> {
-    postcard::take_from_bytes(bytes).ok().and_then(|(value, rest)| rest.is_empty().then_some(value))
+    postcard::from_bytes_exact(bytes).ok()
 }
 
 /// What is remembered of each command is its encoded answer.

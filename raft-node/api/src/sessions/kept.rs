@@ -97,15 +97,15 @@ mod tests {
                     map.insert(serial, reply);
                 }
                 assert_eq!(kept.len(), map.len());
-                assert_eq!(postcard::to_stdvec(&kept).unwrap(), postcard::to_stdvec(&map).unwrap());
+                assert_eq!(postcard::to_vec(&kept).unwrap(), postcard::to_vec(&map).unwrap());
             }
-            assert_eq!(postcard::from_bytes(&postcard::to_stdvec(&map).unwrap()), Ok(kept));
+            assert_eq!(postcard::from_bytes(&postcard::to_vec(&map).unwrap()), Ok(kept));
         }
     }
 
     #[test]
     fn bytes_in_another_order_do_not_break_the_invariant() {
-        let bytes = postcard::to_stdvec(&vec![(9u64, 1u8), (2, 2), (9, 3)]).unwrap();
+        let bytes = postcard::to_vec(&vec![(9u64, 1u8), (2, 2), (9, 3)]).unwrap();
         assert_eq!(postcard::from_bytes(&bytes), Ok(Kept([(2, 2u8), (9, 3)].into())));
     }
 

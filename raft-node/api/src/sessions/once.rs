@@ -191,7 +191,9 @@ impl Sessions<Vec<u8>> {
             let (mut length, mut bytes) = ([0; 8], Vec::new());
             data.read_exact(&mut length)?;
             data.take(u64::from_be_bytes(length)).read_to_end(&mut bytes)?;
-            sessions.open = postcard::from_bytes(&bytes).map_err(|e| io::Error::new(io::ErrorKind::InvalidData, e))?;
+            let damaged =
+                |e| io::Error::new(io::ErrorKind::InvalidData, format!("the sessions cannot be decoded: {e:?}"));
+            sessions.open = postcard::from_bytes(&bytes).map_err(damaged)?;
             sessions.changed = sessions.open.keys().copied().collect();
             head.clear();
         }

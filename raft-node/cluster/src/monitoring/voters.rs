@@ -49,7 +49,7 @@ pub(super) struct Syncs {
 impl Report {
     pub(super) fn encode(self) -> Bytes {
         // Numbers can always be encoded.
-        postcard::to_stdvec(&(self, self.syncs)).unwrap_or_default().into()
+        postcard::to_vec(&(self, self.syncs)).unwrap_or_default().into()
     }
 
     fn decode(bytes: &[u8]) -> Option<Self> {

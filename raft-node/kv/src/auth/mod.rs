@@ -52,9 +52,10 @@ pub fn is_marked(bytes: &[u8]) -> bool {
 }
 
 fn encode(mark: u8, message: &impl Serialize, rest: &[u8]) -> Bytes {
-    let mut bytes = Vec::with_capacity(1 + postcard::experimental::serialized_size(message).unwrap_or(0) + rest.len());
+    let mut bytes = Vec::with_capacity(1 + postcard::serialized_size(message).unwrap_or(0) + rest.len());
     bytes.push(mark);
-    postcard::to_io(message, &mut bytes).expect("these types can be serialized, and memory can be written");
+    postcard::serialize_with_flavor(message, &mut bytes)
+        .expect("these types can be serialized, and memory can be written");
     bytes.extend_from_slice(rest);
     bytes.into()
 }
@@ -89,10 +90,7 @@ impl Command {
 
     /// Nothing may be left over.
     pub fn decode(bytes: &[u8]) -> Option<Command> {
-        match postcard::take_from_bytes(bytes.strip_prefix(&[MARK])?) {
-            Ok((command, [])) => Some(command),
-            _ => None,
-        }
+        postcard::from_bytes_exact(bytes.strip_prefix(&[MARK])?).ok()
     }
 }
 

@@ -211,7 +211,7 @@ fn require(condition: bool, otherwise: AuthFailure) -> Result<(), AuthFailure> {
 }
 
 fn encoded_bytes(value: &impl Serialize) -> usize {
-    postcard::experimental::serialized_size(value).expect("these types can be serialized")
+    postcard::serialized_size(value).expect("these types can be serialized")
 }
 
 /// The keys of a role's permissions, except those of this kind.

@@ -289,20 +289,20 @@ pub fn is_marked(bytes: &[u8]) -> bool {
 }
 
 pub fn encode(message: &impl Serialize) -> Bytes {
-    let mut bytes = BytesMut::with_capacity(1 + postcard::experimental::serialized_size(message).unwrap_or(0));
+    let mut bytes = BytesMut::with_capacity(1 + postcard::serialized_size(message).unwrap_or(0));
     encode_to(message, &mut bytes);
     bytes.freeze()
 }
 
 pub(crate) fn encode_to(message: &impl Serialize, bytes: &mut BytesMut) {
     bytes.put_u8(MARK);
-    postcard::to_io(message, bytes.writer()).expect("these types can be serialized, and memory can be written");
+    raft_node_api::kv::encode(message, bytes);
 }
 
 /// Nothing may be left over.
 pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, Failure> {
-    match txn::counting(|| bytes.strip_prefix(&[MARK]).map(postcard::take_from_bytes))? {
-        Some(Ok((message, []))) => Ok(message),
+    match txn::counting(|| bytes.strip_prefix(&[MARK]).map(postcard::from_bytes_exact))? {
+        Some(Ok(message)) => Ok(message),
         _ => Err(Failure::Malformed),
     }
 }

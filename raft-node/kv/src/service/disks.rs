@@ -116,7 +116,7 @@ impl KvService {
 
     fn update_space(&self, before: Progress, disk: FreeSpace, status: &Status) {
         // Numbers can always be encoded.
-        let own = postcard::to_stdvec(&Report { applied: before.index, disk }).unwrap_or_default().into();
+        let own = postcard::to_vec(&Report { applied: before.index, disk }).unwrap_or_default().into();
         let connected = self.raft().reports().map_or_default(|reports| reports.on_topic(TOPIC).exchange(&own));
         let report_of = |id: &NodeId| decode(connected.get(id)?.as_ref());
         let voters = status.membership.voters();

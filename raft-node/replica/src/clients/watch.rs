@@ -63,7 +63,7 @@ impl<A: Application> Clients<A> {
             return Err(ReplicaError::Refused(why));
         }
         postcard::from_bytes(body.strip_prefix(&wire::WATCH).unwrap_or_default())
-            .map_err(|error| ReplicaError::Refused(format!("the poll for changes cannot be decoded: {error}")))
+            .map_err(|error| ReplicaError::Refused(format!("the poll for changes cannot be decoded: {error:?}")))
     }
 
     /// Waits until a change or a gap follows `index`.
@@ -74,7 +74,7 @@ impl<A: Application> Clients<A> {
 }
 
 fn respond(ticket: Ticket, found: &Found) {
-    match postcard::to_stdvec(found) {
+    match postcard::to_vec(found) {
         Ok(answer) => ticket.respond(&Response::Done(answer.into())),
         Err(error) => refuse(ticket, ReplicaError::Refused(format!("the changes cannot be encoded: {error}"))),
     }

@@ -52,7 +52,7 @@ impl Divergence {
 pub(crate) async fn announce(reports: &Reports, others: &[NodeId], index: LogIndex) {
     let others: Vec<u64> = others.iter().map(|id| id.0).collect();
     // Numbers can always be encoded.
-    let report = postcard::to_stdvec(&(index.0, others)).unwrap_or_default().into();
+    let report = postcard::to_vec(&(index.0, others)).unwrap_or_default().into();
     for _ in 0..ROUNDS {
         reports.on_topic(TOPIC).exchange(&report);
         tokio::time::sleep(INTERVAL).await;

@@ -6,7 +6,7 @@ use serde::de::DeserializeOwned;
 /// The number of the `format` in one byte, the `value` in postcard, and the CRC-32C of both, little-endian.
 pub fn encode(format: u8, value: &impl Serialize) -> Vec<u8> {
     // Writing to memory does not fail.
-    let mut bytes = postcard::to_extend(value, vec![format]).unwrap_or_default();
+    let mut bytes = postcard::serialize_with_flavor(value, vec![format]).unwrap_or_default();
     bytes.extend(crc32c::crc32c(&bytes).to_le_bytes());
     bytes
 }

@@ -233,7 +233,7 @@ impl<T: Transport> Ports for Desk<'_, T> {
 
     fn changed(&mut self, responder: Responder, entry: LogId) {
         // Clients are told the index.
-        let reply = postcard::to_stdvec(&entry.index.0).unwrap_or_default();
+        let reply = postcard::to_vec(&entry.index.0).unwrap_or_default();
         self.node.flusher.add(responder.reply(Outcome::Applied {
             term: entry.term,
             index: entry.index,

@@ -103,7 +103,7 @@ impl Inquiries {
             original: self.judge.original.get().copied(),
         };
         // Writing to memory does not fail.
-        let peers = self.reports.on_topic(TOPIC).exchange(&postcard::to_stdvec(&own).unwrap_or_default().into());
+        let peers = self.reports.on_topic(TOPIC).exchange(&postcard::to_vec(&own).unwrap_or_default().into());
         let reports: Vec<Report> =
             peers.values().flatten().filter_map(|bytes| postcard::from_bytes(bytes).ok()).collect();
         let longest = reports.iter().map(|report| report.served_millis).max().unwrap_or(0);

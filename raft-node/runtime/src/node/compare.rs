@@ -43,7 +43,7 @@ impl Report {
     fn encode(&self) -> Bytes {
         let Report { identity, summary: Summary { origin, sums } } = self;
         // Numbers can always be encoded.
-        postcard::to_stdvec(&(identity, origin.0, sums)).unwrap_or_default().into()
+        postcard::to_vec(&(identity, origin.0, sums)).unwrap_or_default().into()
     }
 
     /// Later versions may append fields.

@@ -53,14 +53,14 @@ impl Entry {
         let Entry { info: MemberInfo { address, name }, founder, founding, origin, beginning } = self;
         let bytes = match (founder, founding) {
             (_, Some(founding)) if beginning.is_some() => {
-                postcard::to_stdvec(&(address, name, founder, founding, origin, beginning))
+                postcard::to_vec(&(address, name, founder, founding, origin, beginning))
             }
             _ if !origin.is_empty() => {
-                postcard::to_stdvec(&(address, name, founder, founding.map_or(0, |id| id.0.get()), origin))
+                postcard::to_vec(&(address, name, founder, founding.map_or(0, |id| id.0.get()), origin))
             }
             (0, None) => return self.info.encode(),
-            (_, None) => postcard::to_stdvec(&(address, name, founder)),
-            (_, Some(founding)) => postcard::to_stdvec(&(address, name, founder, founding)),
+            (_, None) => postcard::to_vec(&(address, name, founder)),
+            (_, Some(founding)) => postcard::to_vec(&(address, name, founder, founding)),
         };
         // Writing to memory does not fail.
         bytes.unwrap_or_default().into()

@@ -468,7 +468,7 @@ impl Service {
         let Some(raft) = self.served.find(request.group()).await else { return Response::NoGroup };
         let Ok(status) = raft.status().await else { return Response::ShuttingDown };
         let status = self.describe(&raft, &status);
-        match postcard::to_stdvec(&status) {
+        match postcard::to_vec(&status) {
             Ok(body) => Response::Done(body.into()),
             Err(error) => Response::BadRequest(format!("the status cannot be encoded: {error}")),
         }

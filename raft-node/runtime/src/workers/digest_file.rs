@@ -138,7 +138,7 @@ pub(crate) fn encode(
     let peers = differing.iter().take(MOST_PEERS).map(|(id, (identity, index))| (id.0, *identity, index.0));
     let stored: Stored = (FORMAT, incarnation, origin.0, last.term.0, last.index.0, sum, peers.collect());
     // Numbers can always be encoded.
-    let mut body = postcard::to_stdvec(&stored).unwrap_or_default();
+    let mut body = postcard::to_vec(&stored).unwrap_or_default();
     body.resize(SECTOR - 4, 0);
     [&crc32c::crc32c(&body).to_be_bytes(), &body[..]].concat()
 }
