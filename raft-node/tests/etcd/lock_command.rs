@@ -41,8 +41,11 @@ fn runs(pid: Pid) -> bool {
 
 /// Runs the job under a lock of this name. Returns its workers, too.
 async fn hold(folder: &Folder, name: &str) -> (Running, Vec<Pid>) {
-    let lock = folder.start(&format!("lock {name} --ttl 16 --timeout 16s -- sh job.sh"));
-    (lock, pids(folder, "workers", 3).await)
+    // Tests that run under `nohup` ignore SIGHUP, and `lock` would go on ignoring it.
+    let mut command = leashed("env");
+    command.arg("--default-signal=HUP").arg(program()).current_dir(folder.path(""));
+    command.args(format!("lock {name} --ttl 16 --timeout 16s --config client.toml -- sh job.sh").split(' '));
+    (folder.spawn(command), pids(folder, "workers", 3).await)
 }
 
 async fn is_held(nodes: &Nodes, name: &str) -> bool {
