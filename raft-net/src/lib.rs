@@ -107,7 +107,7 @@ mod wire;
 #[doc(hidden)]
 pub mod founding {
     pub use crate::quic::founding::{Asker, Foundings, Rules};
-    pub use crate::wire::founding::{Answer, Claim, FoundingId, Question, Stated, appended};
+    pub use crate::wire::founding::{Answer, Claim, FoundingId, Question, Stated};
 }
 
 pub use quic::client::ClientEndpoint;
@@ -130,7 +130,7 @@ pub use tls::hosts;
 pub use tls::identity::{ALPN_CLIENT, ALPN_NODE, TlsError, TlsIdentity};
 // For the program `raft-node`.
 #[doc(hidden)]
-pub use tls::identity::{ALPN_FORWARD, ALPN_HOST, ALPN_HOST_FORWARD, Protocol};
+pub use tls::identity::{ALPN_FORWARD, ALPN_HOST, ALPN_HOST_FORWARD};
 pub use tls::names::{CertifiedName, NameError, PeerIdentity};
 pub use tls::pki;
 #[doc(hidden)]

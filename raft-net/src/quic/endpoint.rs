@@ -36,7 +36,7 @@ use crate::quic::statement::{self, Misdirected};
 use crate::quic::{inquiry, mtu, session, tcp, transfer};
 use crate::tls::explain::explain;
 use crate::tls::hosts::{Excluded, Hosts, SECRET_REFUSED, Statement};
-use crate::tls::identity::{ALPN_CLIENT, ALPN_NODE, Protocol, TlsIdentity, is_forwarding, is_inquiry};
+use crate::tls::identity::{ALPN_CLIENT, ALPN_NODE, TlsIdentity, is_between_peers, is_forwarding, is_inquiry};
 use crate::tls::names::{CertifiedName, PeerIdentity};
 use crate::tls::pair::Shown;
 use crate::transport::{Inbound, Transport};
@@ -753,11 +753,6 @@ pub(crate) fn protocol(connection: &Connection) -> Vec<u8> {
     data.and_then(|data| data.protocol).unwrap_or_default()
 }
 
-/// Whether a peer speaks this protocol, or a newer one.
-pub(crate) fn speaks(connection: &Connection, least: Protocol) -> bool {
-    Protocol::named(&protocol(connection)) >= Some(least)
-}
-
 /// Decides who may use the connection, by the caller's `name` and the protocol, before any message is read.
 fn admit(shared: &Shared, connection: &Connection, name: CertifiedName) -> Result<Admitted, Rejection> {
     let alpn = protocol(connection);
@@ -766,7 +761,7 @@ fn admit(shared: &Shared, connection: &Connection, name: CertifiedName) -> Resul
         return Err((Reject::WrongCluster, CloseCode::WrongCluster, detail));
     }
     match (alpn.as_slice(), name.identity) {
-        (alpn, PeerIdentity::Node(id)) if Protocol::named(alpn).is_some() => match shared.links.lock().get(&id) {
+        (alpn, PeerIdentity::Node(id)) if is_between_peers(alpn) => match shared.links.lock().get(&id) {
             Some(link) if id < shared.node => {
                 link.see_at(origin(connection));
                 Ok(Admitted::Peer(link.clone()))

@@ -16,7 +16,7 @@ use tokio::sync::watch;
 use crate::quic::endpoint::{Shared, origin, protocol};
 use crate::quic::inquiry;
 use crate::quic::metrics::Reject;
-use crate::tls::identity::{Protocol, states_founding};
+use crate::tls::identity::{is_between_peers, states_founding};
 use crate::wire::close::CloseCode;
 use crate::wire::founding::{Answer, FoundingId, Question, Stated};
 
@@ -183,7 +183,7 @@ pub(crate) async fn hear(shared: &Shared, connection: &Connection, node: NodeId)
         refuse(shared, connection, node, ids);
         return Err(Closed);
     }
-    let rules = shared.founding.rules.get().filter(|_| Protocol::named(&alpn).is_some());
+    let rules = shared.founding.rules.get().filter(|_| is_between_peers(&alpn));
     if let Some(Err(why)) = rules.map(|rules| rules.admit(node, heard.stated)) {
         shared.reject_node(connection, (&shared.cluster, node), Reject::WrongNode, CloseCode::WrongNode, &why);
         return Err(Closed);

@@ -16,12 +16,12 @@ use raft_core::NodeId;
 use tokio::sync::watch;
 
 use crate::quic::config::NetSettings;
-use crate::quic::endpoint::{Shared, speaks};
+use crate::quic::endpoint::Shared;
 use crate::quic::founding::Foundings;
 use crate::quic::link::Link;
 use crate::quic::requests::PeerConnection;
 use crate::quic::tcp::is_tunnel;
-use crate::tls::identity::{Protocol, TlsIdentity};
+use crate::tls::identity::TlsIdentity;
 
 /// Bytes of reports that a connection keeps in each direction. The oldest are dropped.
 pub(crate) const BUFFER: usize = 8 << 10;
@@ -148,23 +148,16 @@ impl Reports {
         connected.into_keys().map(|peer| (peer, report(peer))).collect()
     }
 
-    /// The connection to `peer`, if there is one that can carry requests.
+    /// The connection to `peer`, if there is one.
     #[doc(hidden)]
     pub fn for_requests(&self, peer: NodeId) -> Option<PeerConnection> {
         let link = self.shared.upgrade()?.links.lock().get(&peer)?.clone();
-        link.connection().filter(|connection| speaks(connection, Protocol::Raft12)).map(PeerConnection)
+        link.connection().map(PeerConnection)
     }
 
     /// The peers that are connected.
     pub fn connected_peers(&self) -> BTreeSet<NodeId> {
         self.shared.upgrade().map_or_default(|shared| connected(&shared)).into_keys().collect()
-    }
-
-    /// The peers that are connected, and speak this protocol or a newer one.
-    #[doc(hidden)]
-    pub fn peers_speaking(&self, protocol: Protocol) -> BTreeSet<NodeId> {
-        let connected = self.shared.upgrade().map_or_default(|shared| connected(&shared));
-        connected.into_iter().filter(|(_, connection)| speaks(connection, protocol)).map(|(peer, _)| peer).collect()
     }
 }
 

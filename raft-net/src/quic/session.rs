@@ -9,14 +9,13 @@ use quinn::{Connection, ConnectionError, RecvStream, SendStream};
 use raft_core::NodeId;
 use tokio::task::JoinSet;
 
-use crate::quic::endpoint::{Shared, origin, speaks};
+use crate::quic::endpoint::{Shared, origin};
 use crate::quic::founding::{self, Heard};
 use crate::quic::link::{Link, Session, Stopped};
 use crate::quic::metrics::{Reject, bump};
 use crate::quic::refusal::{Outage, Refusal};
 use crate::quic::{requests, statement, tcp, transfer};
 use crate::tls::explain::explain;
-use crate::tls::identity::Protocol;
 use crate::tls::pair::Shown;
 use crate::transport::Inbound;
 use crate::wire::close::CloseCode;
@@ -186,7 +185,7 @@ async fn serve_stream(
     let Ok(Ok(())) = tokio::time::timeout(shared.limits.snapshot_stall, stream.read_exact(&mut head)).await else {
         return;
     };
-    if head == requests::MARK && speaks(&connection, Protocol::Raft12) {
+    if head == requests::MARK {
         requests::accept(&shared, peer, connection, reply, stream).await;
     } else {
         transfer::receive(shared, (peer, data_dir), connection, reply, stream, u32::from_le_bytes(head) as usize).await;

@@ -52,7 +52,7 @@ fn alert(code: u64, text: &str, is_own: bool) -> Option<String> {
         }
         (AlertDescription::CertificateRequired, ..) if is_own => return Some("it has shown no certificate".to_owned()),
         (AlertDescription::NoApplicationProtocol, ..) => {
-            let upgrade = "If it is a node from before version 0.3.0, upgrade all nodes to 0.3.0 first, or stop them \
+            let upgrade = "If it is a node from before version 0.4.0, upgrade all nodes to 0.4.0 first, or stop them \
                            all and upgrade them together";
             return Some(format!("it speaks another protocol, or another version of it. {upgrade}"));
         }

@@ -34,44 +34,6 @@ use crate::tls::revocation::RevocationList;
 /// The number is the version of the wire format and of its meaning: nodes with the same number may run side by side,
 /// whatever else is new in one of them.
 pub const ALPN_NODE: &[u8] = b"raft/12";
-
-/// The protocols between nodes, the oldest first. Nodes speak all of them, and prefer the newest.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-#[non_exhaustive]
-pub enum Protocol {
-    /// That of version 0.3.0. Each end first states its [founding](crate::founding).
-    Raft11,
-    /// [`ALPN_NODE`]. The connection also carries forwarded requests.
-    Raft12,
-}
-
-impl Protocol {
-    /// In the order of preference.
-    pub const ALL: [Protocol; 2] = [Protocol::Raft12, Protocol::Raft11];
-
-    /// Its name in ALPN.
-    pub fn name(self) -> &'static str {
-        match self {
-            Protocol::Raft11 => "raft/11",
-            Protocol::Raft12 => "raft/12",
-        }
-    }
-
-    /// Its name between nodes whose certificates name hosts.
-    fn name_for_hosts(self) -> &'static [u8] {
-        match self {
-            Protocol::Raft11 => b"raft-host/2",
-            Protocol::Raft12 => ALPN_HOST,
-        }
-    }
-
-    pub(crate) fn named(alpn: &[u8]) -> Option<Protocol> {
-        Protocol::ALL
-            .into_iter()
-            .find(|protocol| protocol.name().as_bytes() == alpn || protocol.name_for_hosts() == alpn)
-    }
-}
-
 /// ALPN protocol between clients and nodes. The number is the version of its format.
 pub const ALPN_CLIENT: &[u8] = b"raft-client/2";
 /// ALPN protocol in which a node forwards requests to another, if no connection between the two as peers can carry them.
@@ -86,6 +48,10 @@ pub(crate) const ALPN_INQUIRY: &[u8] = b"raft-inquiry/1";
 /// A statement, and then [`ALPN_INQUIRY`].
 const ALPN_HOST_INQUIRY: &[u8] = b"raft-host-inquiry/1";
 
+pub(crate) fn is_between_peers(alpn: &[u8]) -> bool {
+    [ALPN_NODE, ALPN_HOST].contains(&alpn)
+}
+
 pub(crate) fn is_forwarding(alpn: &[u8]) -> bool {
     [ALPN_FORWARD, ALPN_HOST_FORWARD].contains(&alpn)
 }
@@ -96,7 +62,7 @@ pub(crate) fn is_inquiry(alpn: &[u8]) -> bool {
 
 /// Whether the node that dials states its founding in this protocol.
 pub(crate) fn states_founding(alpn: &[u8]) -> bool {
-    Protocol::named(alpn).is_some() || is_forwarding(alpn)
+    is_between_peers(alpn) || is_forwarding(alpn)
 }
 
 /// Why certificates and keys cannot be used.
@@ -466,9 +432,8 @@ impl TlsIdentity {
     /// The protocols that this kind of identity speaks for the purpose of `alpn`.
     fn offer(&self, alpn: &[u8]) -> Vec<Vec<u8>> {
         match (alpn, &self.hosts) {
-            (ALPN_NODE, None) => Protocol::ALL.map(|protocol| protocol.name().into()).into(),
             (_, None) => vec![alpn.to_vec()],
-            (ALPN_NODE, Some(_)) => Protocol::ALL.map(|protocol| protocol.name_for_hosts().into()).into(),
+            (ALPN_NODE, Some(_)) => vec![ALPN_HOST.to_vec()],
             (ALPN_FORWARD, Some(_)) => vec![ALPN_HOST_FORWARD.to_vec()],
             (ALPN_INQUIRY, Some(_)) => vec![ALPN_HOST_INQUIRY.to_vec()],
             (_, Some(_)) => Vec::new(),

@@ -6,7 +6,7 @@ use std::fmt;
 use std::num::NonZeroU64;
 use std::time::Duration;
 
-use serde::{Deserialize, Deserializer, Serialize};
+use serde::{Deserialize, Serialize};
 
 /// The random number that a cluster gets when it is founded, restored or recovered.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -90,7 +90,6 @@ pub struct Question {
     /// The founding that the asking node is bound to.
     pub founding: Option<FoundingId>,
     /// Only at an address at which the asking node's cluster has admitted a member.
-    #[serde(deserialize_with = "appended")]
     pub claim: Option<Claim>,
 }
 
@@ -112,14 +111,6 @@ impl Claim {
         }
         self.age_millis = self.age_millis.map(|age| age.saturating_add(passed));
     }
-}
-
-/// Decodes a last field that earlier versions do not write.
-///
-/// # Errors
-/// None: a field that is missing or cannot be decoded is `None`.
-pub fn appended<'de, D: Deserializer<'de>, T: Deserialize<'de>>(deserializer: D) -> Result<Option<T>, D::Error> {
-    Ok(Option::deserialize(deserializer).ok().flatten())
 }
 
 /// The answer to a [`Question`], encoded in the same way.
@@ -154,7 +145,7 @@ mod tests {
         let question =
             Question { data_dir: 7, founding: Some(id), claim: Some(Claim { served_millis: 5, age_millis: Some(6) }) };
         assert_eq!(postcard::to_vec(&question).unwrap(), [7, 1, 0x82, 2, 1, 5, 1, 6]);
-        assert_eq!(postcard::from_bytes(&[7, 1, 0x82, 2]), Ok(Question { claim: None, ..question }));
+        assert_eq!(postcard::from_bytes(&[7, 1, 0x82, 2, 0]), Ok(Question { claim: None, ..question }));
         let answer = Answer { has_committed: true, admits: false, was_recovered: true };
         assert_eq!(postcard::to_vec(&answer).unwrap(), [1, 0, 1]);
     }

@@ -371,14 +371,14 @@ async fn a_connection_that_stands_is_not_cut_by_who_is_refused() {
 }
 
 #[tokio::test]
-async fn a_node_from_before_version_0_3_0_is_refused_with_the_way_to_upgrade() {
+async fn a_node_from_before_version_0_4_0_is_refused_with_the_way_to_upgrade() {
     let pki = Pki::new();
-    for alpn in ["raft/8", "raft/9", "raft/10", "raft-forward/1"] {
+    for alpn in ["raft/8", "raft/9", "raft/10", "raft/11", "raft-forward/1"] {
         let mut victim = victim(&pki);
         let refusal = pki.dial(Some(&pki.node(CLUSTER, 1)), alpn.as_bytes(), victim.address, 2).await.unwrap_err();
         assert_rejected(&mut victim, Reject::Handshake).await;
         // A node that dials an old node gets the same alert, and logs this explanation.
         let why = raft_net::explain(&refusal);
-        assert!(why.contains("upgrade all nodes to 0.3.0 first, or stop them all and upgrade them together"), "{why}");
+        assert!(why.contains("upgrade all nodes to 0.4.0 first, or stop them all and upgrade them together"), "{why}");
     }
 }

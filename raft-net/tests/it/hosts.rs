@@ -305,7 +305,8 @@ async fn a_caller_that_means_another_cluster_or_node_is_no_peer() {
 async fn a_node_of_this_kind_speaks_no_other_protocol() {
     let ca = Authority::new();
     let (node, own) = (two(&ca.files(TWO), ONE), ca.issue(&[ONE, "node-1.test.raft.internal"], BOTH));
-    for alpn in [ALPN_NODE, ALPN_CLIENT, raft_net::ALPN_FORWARD, b"raft-host/1", b"raft-host-forward/1"] {
+    for alpn in [ALPN_NODE, ALPN_CLIENT, raft_net::ALPN_FORWARD, b"raft-host/1", b"raft-host/2", b"raft-host-forward/1"]
+    {
         assert_refused(ca.call(&node, &own, ONE, alpn, AS_ONE).await.err(), "protocol");
     }
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use raft_core::NodeId;
-use raft_net::{Protocol, Reports};
+use raft_net::Reports;
 
 use crate::support::{Pki, cluster, soon};
 
@@ -26,7 +26,6 @@ async fn each_connected_peer_is_listed_with_its_last_report() {
     };
     until(&second, "old", &[(2, Some("old")), (3, None)]).await;
     assert_eq!(first.connected_peers(), [NodeId(2), NodeId(3)].into());
-    assert_eq!(first.peers_speaking(Protocol::Raft11), first.connected_peers());
     until(&second, "new", &[(2, Some("new")), (3, None)]).await;
     nodes.remove(1).transport.close().await;
     until(&second, "", &[(3, None)]).await;

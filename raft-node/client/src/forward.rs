@@ -57,7 +57,7 @@ impl Dialler {
     }
 
     /// Like [`forwarder`](Self::forwarder), but it dials only nodes that the transport with these `reports` has no connection
-    /// to, or that are too old to take requests on that connection. A node makes one, within the transport's runtime, and clones it.
+    /// to. A node makes one, within the transport's runtime, and clones it.
     ///
     /// # Errors
     /// As for `forwarder`.

@@ -41,7 +41,7 @@ impl PeerLinks {
         Arc::new(PeerLinks { transport, runtime: Handle::current(), silence, slots: Mutex::default() })
     }
 
-    /// The link to `peer`, made by `end` if need be. `None` if the peer is not connected, or too old for such a link.
+    /// The link to `peer`, made by `end` if need be. `None` if the peer is not connected.
     pub(crate) async fn link(self: &Arc<Self>, peer: NodeId, end: Instant) -> Result<Option<Arc<Link>>, NoStream> {
         let known = self.slots.lock().get(&peer).and_then(|slot| slot.open_link());
         if known.is_some() || self.transport.for_requests(peer).is_none() {

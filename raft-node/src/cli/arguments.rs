@@ -189,7 +189,7 @@ mod tests {
     fn the_version_names_all_protocols() {
         let printed = Cli::command().try_get_matches_from(["raft-node", "--version"]).unwrap_err().to_string();
         let version = env!("CARGO_PKG_VERSION");
-        let expected = format!("raft-node {version} (protocols raft/12, raft/11, raft-client/2, raft-forward/2)");
+        let expected = format!("raft-node {version} (protocols raft/12, raft-client/2, raft-forward/2)");
         assert!(printed.starts_with(&expected), "{printed}");
     }
 

@@ -4,8 +4,8 @@ use std::path::Path;
 use std::{fs, io};
 
 use raft_net::durable;
-use raft_net::founding::{FoundingId, Stated, appended};
-use serde::{Deserialize, Serialize};
+use raft_net::founding::{FoundingId, Stated};
+use serde::{Deserialize, Deserializer, Serialize};
 
 use crate::base::layout::FOUNDING;
 use crate::base::small_file;
@@ -26,6 +26,12 @@ pub(crate) struct Record {
     /// node has run with this log.
     #[serde(deserialize_with = "appended")]
     pub(crate) admitted: Option<Addresses>,
+}
+
+/// Decodes the last field, which is missing in a file of version 0.3.0.
+#[expect(clippy::unnecessary_wraps, reason = "serde demands this signature")]
+fn appended<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<Addresses>, D::Error> {
+    Ok(Option::deserialize(deserializer).ok().flatten())
 }
 
 impl Record {
