@@ -424,8 +424,7 @@ impl TlsIdentity {
         if forwarding {
             config.alpn_protocols.extend(self.offer(ALPN_FORWARD));
         }
-        config.session_storage = Arc::new(rustls::server::NoServerSessionStorage {});
-        config.send_tls13_tickets = 0;
+        disable_resumption(&mut config);
         config.try_into().map_err(|_| no_initial_suite())
     }
 
@@ -471,6 +470,12 @@ impl TlsIdentity {
         config.enable_early_data = false;
         config.try_into().map(Arc::new).map_err(|_| no_initial_suite())
     }
+}
+
+/// A resumed session skips the check of the client's certificate, which may have expired since the first handshake.
+pub(super) fn disable_resumption(config: &mut rustls::ServerConfig) {
+    config.session_storage = Arc::new(rustls::server::NoServerSessionStorage {});
+    config.send_tls13_tickets = 0;
 }
 
 fn verifier(roots: Arc<RootCertStore>) -> Result<Arc<dyn ClientCertVerifier>, TlsError> {

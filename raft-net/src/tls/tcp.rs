@@ -15,7 +15,7 @@ use crate::tls::authority;
 use crate::tls::explain::{malformed, out_of_date};
 pub use crate::tls::filter::CommonName;
 use crate::tls::filter::{Excluded, Filter, Restrictions, common_name, has_several_common_names, names, parse};
-use crate::tls::identity::{TlsError, authorities, provider, read};
+use crate::tls::identity::{TlsError, authorities, disable_resumption, provider, read};
 use crate::tls::names::{CertifiedName, NameError, PeerIdentity};
 use crate::tls::pem::Source;
 use crate::tls::pki::Credentials;
@@ -140,6 +140,7 @@ impl ServerIdentity {
             .with_client_cert_verifier(verifier)
             .with_cert_resolver(Arc::new(SingleCertAndKey::from(shown)));
         config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
+        disable_resumption(&mut config);
         let filter = Arc::new(Filter::load(&settings.restrictions)?);
         let identity = ServerIdentity {
             config: Arc::new(config),

@@ -8,7 +8,7 @@ use hyper_util::rt::{TokioExecutor, TokioIo};
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::version::{TLS12, TLS13};
-use rustls::{CipherSuite, ClientConfig, RootCertStore, SupportedProtocolVersion};
+use rustls::{CipherSuite, ClientConfig, HandshakeKind, RootCertStore, SupportedProtocolVersion};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
@@ -121,6 +121,26 @@ async fn every_listener_refuses_a_revoked_client_and_ends_its_connections() {
     .await;
     for address in node.listeners {
         assert!(!is_served(&folder, address, Some("late")).await && is_served(&folder, address, Some("kept")).await);
+    }
+}
+
+/// Only a full handshake checks the dates of the client's certificate.
+#[tokio::test]
+async fn no_listener_resumes_a_session() {
+    let folder = Folder::new();
+    let ca = Authority::new(&folder);
+    ca.issue("app", &[], BOTH);
+    let node = Secured::start(&folder, &ca, "--trusted-ca-file ca.pem").await;
+    for address in node.listeners {
+        for version in [&TLS12, &TLS13] {
+            // Its clones share the cache of sessions.
+            let config = client_config(&folder, Some("app"), version);
+            for _ in 0..2 {
+                let mut stream = connect_with(config.clone(), address).await.unwrap();
+                assert!(answers(&mut stream).await);
+                assert_eq!(stream.get_ref().1.handshake_kind(), Some(HandshakeKind::Full), "{version:?}");
+            }
+        }
     }
 }
 
