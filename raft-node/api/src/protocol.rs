@@ -51,6 +51,9 @@ pub const FOUNDING_ID: &str = "founding.id";
 #[doc(hidden)]
 pub const LAST_TERM: &str = "log.last_term";
 
+/// The name of the only client that may administer the server, a `Replica` or `Shards`, unless their settings say otherwise.
+pub const DEFAULT_ADMINISTRATOR: &str = "admin";
+
 /// Bytes of a frame around its body: length, id and kind.
 pub const FRAME_HEADER: usize = 13;
 /// What the length field counts besides the body.

@@ -41,6 +41,8 @@ pub struct Node {
     pub cluster: String,
     pub data_dir: PathBuf,
     pub access: Access,
+    /// Whether the node was started with etcd's flags.
+    pub is_etcd_mode: bool,
     pub election_timeout: Duration,
     pub health: Health,
     pub findings: Arc<Findings>,
@@ -116,9 +118,9 @@ pub(super) enum Token {
 #[derive(Clone)]
 pub(super) struct Client {
     pub(super) api: Arc<Api>,
-    /// The name in its certificate. A client without one is let in only where `[access]` does not apply.
-    pub(super) name: Option<String>,
-    /// The user of its token, or else that name.
+    /// What `[access]` grants it. Without TLS, that section does not apply.
+    pub(super) right: Right,
+    /// The user of its token, or else the name in its certificate.
     pub(super) caller: Option<Caller>,
     pub(super) token: Token,
     pub(super) from: SocketAddr,
@@ -169,8 +171,14 @@ impl Client {
     }
 
     pub(super) fn may(&self, needed: Right) -> Result<(), Status> {
-        let right = self.name.as_deref().map_or(Right::Administer, |name| self.api.node.access.right(name));
-        if right >= needed { Ok(()) } else { Err(AuthFailure::Denied.into()) }
+        if self.right >= needed {
+            return Ok(());
+        }
+        let denial = Status::from(AuthFailure::Denied);
+        let access = &self.api.node.access;
+        // No setting of the node would tell its operator why.
+        let is_by_default = self.right == Right::Write && access.administrators.is_none();
+        Err(if is_by_default { denial.because(&access.who_administers()) } else { denial })
     }
 
     /// Checks a need that does not come before the store, or does so only later.

@@ -217,7 +217,7 @@ impl<A: Replicated> ReplicaBuilder<A> {
     /// Serves [`Remote`](crate::Remote)s, which are clients that are no members. By default none is served.
     ///
     /// `allows` decides each [`Call`] by the name in the client's certificate. That includes administration: without this
-    /// setting, every client's certificate may change the members. Every client can ask for the node's status. Give all
+    /// setting, only the client `admin` may administer. Every client can ask for the node's status. Give all
     /// nodes the same rules, since a client chooses its node.
     ///
     /// The closure and the [`Queries`] run on the Tokio runtime that starts the node, and must be short. A command is

@@ -101,8 +101,7 @@ impl<A: Application> Clients<A> {
 
 impl<A: Application> Taker for Clients<A> {
     fn takes(&self, caller: &str, request: &Request) -> bool {
-        is_remote(request)
-            || self.rights.guards_admin() && admin_call(request).is_some() && !self.caller(caller).is_member()
+        is_remote(request) || admin_call(request).is_some() && !self.caller(caller).is_member()
     }
 
     fn take(self: Arc<Self>, requests: Vec<(Ticket, Request)>) {

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use futures_util::future::BoxFuture;
 use raft_core::{GroupId, LogIndex};
 use raft_net::ClientConnection;
+use raft_node_api::protocol::DEFAULT_ADMINISTRATOR;
 use raft_node_remote::wire;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -99,7 +100,7 @@ impl Caller<'_> {
 
 type AdminRights = Arc<dyn Fn(Caller<'_>, Admin) -> Result<(), ReplicaError> + Send + Sync>;
 
-/// The rights of a replica's clients. By default it serves none.
+/// The rights of a replica's clients. By default it serves no `Remote`, and only one client may administer it.
 pub(super) struct Rights<A> {
     typed: Option<Arc<dyn Typed<A>>>,
     admin: Option<AdminRights>,
@@ -123,13 +124,16 @@ impl<A> Rights<A> {
         Rights { typed: None, admin: self.admin.clone() }
     }
 
-    /// Whether the closure decides about administrative calls. Otherwise every client may make them.
-    pub(super) fn guards_admin(&self) -> bool {
-        self.admin.is_some()
-    }
-
     pub(super) fn check_admin(&self, caller: Caller<'_>, admin: Admin) -> Result<(), ReplicaError> {
-        self.admin.as_ref().map_or(Ok(()), |check| check(caller, admin))
+        match &self.admin {
+            Some(check) => check(caller, admin),
+            None if caller.is_member() || caller.name == DEFAULT_ADMINISTRATOR => Ok(()),
+            None => Err(ReplicaError::Refused(format!(
+                "client `{}` may not administer the cluster: only `{DEFAULT_ADMINISTRATOR}` may, unless the closure of \
+                 `serve_clients` allows others",
+                caller.name
+            ))),
+        }
     }
 }
 

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
 /// Name of the client whose certificate is made.
-pub(super) const CLIENT: &str = "admin";
+pub(super) const CLIENT: &str = raft_node::client::protocol::DEFAULT_ADMINISTRATOR;
 
 /// A cluster, with names and addresses that have been checked, so that they need no escapes.
 pub(super) struct Templates<'a> {

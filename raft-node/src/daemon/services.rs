@@ -120,6 +120,7 @@ impl Services {
                 cluster,
                 data_dir,
                 access,
+                is_etcd_mode: drop_in.is_some(),
                 election_timeout: raft.election_timeout,
                 health: health.with_condition(lacks_history),
                 findings,

@@ -222,6 +222,25 @@ async fn access_decides_who_writes_and_administers() {
 }
 
 #[tokio::test]
+async fn by_default_only_admin_administers_at_both_ports() {
+    let secured = Secured::start("").await;
+    for api in [secured.client("app"), secured.unnamed()] {
+        api.put("a", "1").await.unwrap();
+        let refusal = api.maintenance().move_leader(MoveLeaderRequest { target_id: 1 }).await.unwrap_err();
+        assert_eq!(refusal.code(), Code::PermissionDenied);
+        assert!(refusal.message().contains("access.administrators"), "{refusal}");
+    }
+    secured.admin().maintenance().move_leader(MoveLeaderRequest { target_id: 1 }).await.unwrap();
+
+    let folder = &secured.folder;
+    folder.says("init client shop --ca out/ca --like out/client/client.toml --out shop", 0, "");
+    folder.says("put a 2 --config shop/client.toml", 0, "");
+    folder.says("backup by-shop --config shop/client.toml", 1, "access.administrators");
+    folder.says("backup by-admin --config out/client/client.toml", 0, "");
+    folder.says("backup by-node --config out/node-1/node.toml", 0, "");
+}
+
+#[tokio::test]
 async fn the_files_are_read_again_and_bad_ones_are_not_used() {
     let secured = Secured::start("").await;
     let (folder, before) = (&secured.folder, secured.admin().ready().await);

@@ -24,6 +24,11 @@ impl Status {
         self.status.code()
     }
 
+    /// Appends a reason that etcd does not have.
+    pub(crate) fn because(self, reason: &str) -> Self {
+        Status { status: tonic::Status::new(self.code(), format!("{}: {reason}", self.message())), ..self }
+    }
+
     pub(crate) fn is_denial(&self) -> bool {
         self.is_denial
     }

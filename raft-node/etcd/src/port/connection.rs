@@ -15,7 +15,7 @@ use hyper_util::server::conn::auto;
 use raft_net::ports::Eviction;
 use raft_net::tcp::{NotAClient, client_name};
 use raft_node_kv::auth::Caller;
-use raft_node_kv::config::Access;
+use raft_node_kv::config::PortClient;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::time::timeout;
 use tokio_rustls::server::TlsStream;
@@ -80,14 +80,19 @@ pub(crate) async fn admit(mut client: Client, accepted: Accepted, tls: Option<Tl
 
 async fn identify(mut client: Client, stream: TlsStream<Stream>) -> Result<(), Refusal> {
     let certificate = stream.get_ref().1.peer_certificates().and_then(<[_]>::first);
-    if let Some(certificate) = certificate.filter(|_| client.api.options.certificates_name_users) {
-        client.name = client_name(certificate, &client.api.node.cluster, client.api.options.common_name)?;
-    }
-    // It may be meant as a reader.
-    if client.name.is_none() && client.api.node.access != Access::default() {
-        return Err(if certificate.is_some() { Refusal::Unnamed } else { Refusal::NoCertificate });
-    }
-    client.caller = client.name.clone().map(Caller::Certificate);
+    let (node, options) = (&client.api.node, &client.api.options);
+    let name = match certificate.filter(|_| options.certificates_name_users) {
+        Some(certificate) => client_name(certificate, &node.cluster, options.common_name)?,
+        None => None,
+    };
+    let known = match &name {
+        Some(name) => PortClient::Named(name),
+        None if certificate.is_some() => PortClient::Unnamed,
+        None => PortClient::NoCertificate,
+    };
+    let refusal = if certificate.is_some() { Refusal::Unnamed } else { Refusal::NoCertificate };
+    client.right = node.access.right_at_etcd_port(known, node.is_etcd_mode).ok_or(refusal)?;
+    client.caller = name.map(Caller::Certificate);
     serve(client, stream).await;
     Ok(())
 }

@@ -12,6 +12,7 @@ use parking_lot::Mutex;
 use raft_net::ports::{CLIENT_TIMEOUT, OpenFiles, Origin, Places};
 use raft_net::tcp::ServerIdentity;
 use raft_node_kv::config::EtcdConfig;
+use raft_node_kv::config::Right;
 use raft_node_kv::config::drop_in::Address;
 use tokio::runtime::{self, Runtime};
 use tokio::sync::watch::error::RecvError;
@@ -338,7 +339,7 @@ impl Listener {
             let buffered = metrics.buffered.part(self.config.max_buffered_bytes / 2);
             let client = Client {
                 api: api.clone(),
-                name: None,
+                right: Right::Administer,
                 caller: None,
                 token: Token::None,
                 from,

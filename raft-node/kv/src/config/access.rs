@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use raft_net::CertifiedName;
-use raft_node_api::protocol::{Request, Response};
+use raft_node_api::protocol::{DEFAULT_ADMINISTRATOR, Request, Response};
 use serde::Deserialize;
 
 use super::{ConfigError, Source};
@@ -12,7 +12,7 @@ use super::{ConfigError, Source};
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Access {
-    /// Clients that may change the membership, transfer leadership and have snapshots made. Absent: all that may write.
+    /// Clients that may change the membership, transfer leadership and have snapshots made. Absent: only `admin`.
     pub administrators: Option<BTreeSet<String>>,
     /// Clients that may neither write nor administer the cluster.
     pub readers: BTreeSet<String>,
@@ -26,6 +26,18 @@ pub enum Right {
     Read,
     Write,
     Administer,
+}
+
+/// What the etcd port knows of a client after the TLS handshake.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum PortClient<'a> {
+    /// It has shown no certificate, and the port allows that.
+    NoCertificate,
+    /// Its certificate has no name, or the port ignores names.
+    Unnamed,
+    /// Its certificate has this name.
+    Named(&'a str),
 }
 
 impl Access {
@@ -76,12 +88,42 @@ impl Access {
     /// The most that `client` may do.
     #[doc(hidden)]
     pub fn right(&self, client: &str) -> Right {
+        let is_administrator = match &self.administrators {
+            Some(administrators) => administrators.contains(client),
+            None => client == DEFAULT_ADMINISTRATOR,
+        };
         if self.readers.contains(client) {
             Right::Read
-        } else if self.administrators.as_ref().is_none_or(|all| all.contains(client)) {
+        } else if is_administrator {
             Right::Administer
         } else {
             Right::Write
+        }
+    }
+
+    /// The most that a client of the etcd port may do. `None` refuses the client: it has no name, so it may be one of
+    /// those that the lists restrict.
+    ///
+    /// etcd's rule is that everybody administers until authentication is on. That is the default in etcd mode, whose
+    /// tools have their own names, and for a client without a certificate, which may log in as `root`.
+    pub fn right_at_etcd_port(&self, client: PortClient<'_>, is_etcd_mode: bool) -> Option<Right> {
+        let follows_etcd = is_etcd_mode && self.administrators.is_none();
+        match client {
+            PortClient::Named(name) if follows_etcd && !self.readers.contains(name) => Some(Right::Administer),
+            PortClient::Named(name) => Some(self.right(name)),
+            PortClient::Unnamed | PortClient::NoCertificate if *self != Access::default() => None,
+            PortClient::Unnamed if !follows_etcd => Some(Right::Write),
+            PortClient::Unnamed | PortClient::NoCertificate => Some(Right::Administer),
+        }
+    }
+
+    /// Who may administer the cluster, in words for a client that may not.
+    pub fn who_administers(&self) -> String {
+        match self.administrators {
+            Some(_) => {
+                "only the clients in `access.administrators` may, unless they are in `access.readers`".to_owned()
+            }
+            None => format!("only `{DEFAULT_ADMINISTRATOR}` may, unless `access.administrators` names other clients"),
         }
     }
 
@@ -107,11 +149,11 @@ impl Access {
             // Every client has this right.
             Right::Read => return Ok(()),
             _ if self.right(client) >= needed => return Ok(()),
-            Right::Write => "write",
-            Right::Administer => "administer the cluster",
+            Right::Write => "write: it is in `access.readers`".to_owned(),
+            Right::Administer => format!("administer the cluster: {}", self.who_administers()),
         };
         Err(Response::BadRequest(format!(
-            "the client `{client}` may not {what}: see `[access]` in the file of the node"
+            "the client `{client}` may not {what}; see `[access]` in the file of the node"
         )))
     }
 }
@@ -134,7 +176,8 @@ mod tests {
             Request::Snapshot { group },
         ];
         let may = |access: &Access, client: &str| all.each_ref().map(|request| access.admit(client, request).is_ok());
-        assert_eq!(may(&Access::default(), "anybody"), [true; 4]);
+        assert_eq!(may(&Access::default(), "admin"), [true; 4]);
+        assert_eq!(may(&Access::default(), "anybody"), [true, true, true, false]);
         let access: Access = toml::from_str("administrators = ['admin']\nreaders = ['dashboard']").unwrap();
         assert_eq!(may(&access, "admin"), [true; 4]);
         assert_eq!(may(&access, "shop"), [true, true, true, false]);
@@ -147,5 +190,29 @@ mod tests {
         let access: Access = toml::from_str("administrators = ['admin', 'both']\nreaders = ['both']").unwrap();
         let rights = ["admin", "shop", "both"].map(|client| access.right(client));
         assert_eq!(rights, [Right::Administer, Right::Write, Right::Read]);
+    }
+
+    #[test]
+    fn the_etcd_port_follows_etcd_only_in_etcd_mode_and_without_a_certificate() {
+        use PortClient::{Named, NoCertificate, Unnamed};
+        let [read, write, all] = [Right::Read, Right::Write, Right::Administer].map(Some);
+        // The section, the client, and its right in native mode and in etcd mode.
+        let cases = [
+            ("", Named("admin"), all, all),
+            ("", Named("shop"), write, all),
+            ("", Unnamed, write, all),
+            ("", NoCertificate, all, all),
+            ("readers = ['admin']", Named("admin"), read, read),
+            ("readers = ['admin']", Named("shop"), write, all),
+            ("readers = ['admin']", Unnamed, None, None),
+            ("administrators = ['ops']", Named("ops"), all, all),
+            ("administrators = ['ops']", Named("admin"), write, write),
+            ("administrators = ['ops']", NoCertificate, None, None),
+        ];
+        for (section, client, in_native_mode, in_etcd_mode) in cases {
+            let access: Access = toml::from_str(section).unwrap();
+            let rights = [false, true].map(|is_etcd_mode| access.right_at_etcd_port(client, is_etcd_mode));
+            assert_eq!(rights, [in_native_mode, in_etcd_mode], "{client:?} with `{section}`");
+        }
     }
 }

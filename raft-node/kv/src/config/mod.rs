@@ -26,7 +26,7 @@ use std::path::{Path, PathBuf};
 
 pub use access::Access;
 #[doc(hidden)]
-pub use access::Right;
+pub use access::{PortClient, Right};
 pub use client::ClientFile;
 pub use etcd::EtcdConfig;
 pub use node::{EngineName, Limits, LogFormat, LogSettings, NodeConfig, Overrides};

@@ -281,6 +281,21 @@ async fn by_default_no_remote_is_served_and_a_wrong_certificate_is_told_at_once(
 }
 
 #[tokio::test]
+async fn by_default_only_admin_administers() {
+    let cluster = TestCluster::<Counter>::start(3).await.unwrap();
+    let web = remote(&cluster, "web").await.client();
+    let removal = MemberChange { removed: vec![NodeId(3)], forced: true, ..MemberChange::default() };
+    assert_denied(async || web.change_membership(removal.clone()).await).await;
+    assert_denied(async || web.transfer_leadership(None).await).await;
+    assert_denied(async || web.snapshot(NodeId(1), HOUR).await).await;
+    assert_denied(async || web.write(Entry::checksum(1)).await).await;
+
+    let admin = remote(&cluster, "admin").await.client();
+    admin.write_harmless(Entry::checksum(1), admin.deadline()).await.unwrap();
+    soon(async { while admin.snapshot(NodeId(1), HOUR).await.is_err() {} }).await;
+}
+
+#[tokio::test]
 async fn no_client_gets_a_backup() {
     for serves_clients in [false, true] {
         let builder = move |_| {

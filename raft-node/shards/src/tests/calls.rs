@@ -52,6 +52,21 @@ async fn rights_see_the_shard_and_no_client_writes_the_map() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn by_default_only_admin_administers_the_home_group_and_the_shards() {
+    let cluster = start_with(1, |_| Shards::builder(|_| Counter::default()).timeout(TIMEOUT)).await;
+    let first = node(&cluster, NodeId(1));
+    create(&first, SHARD, 1).await;
+    first.shard(SHARD).submit(1).await.unwrap();
+    let web = cluster.remote("web").await.unwrap().client();
+    let admin = cluster.remote("admin").await.unwrap().client();
+    for group in [raft_core::GroupId::FIRST, first.local(SHARD).unwrap().raft().group()] {
+        until(async || admin.group(group).snapshot(NodeId(1), TIMEOUT).await.is_ok()).await;
+        let refusal = web.group(group).snapshot(NodeId(1), TIMEOUT).await;
+        assert!(matches!(refusal, Err(raft_node_client::Error::BadRequest(_))), "{refusal:?}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn the_stream_of_changes_follows_a_shard() {
     let cluster = start_with(2, |_| builder().keep_changes(1 << 20)).await;
     let (holders, others) = create(&node(&cluster, NodeId(1)), SHARD, 1).await;

@@ -18,6 +18,7 @@ use toml::{Table, Value};
 
 use super::addresses::{self, host_of, parse_node};
 use crate::cli::revoke::LIST_FILE;
+use crate::cli::templates::CLIENT;
 use crate::cli::{AuthorityArgs, CertCommand, Done, OutArgs, cert, output, parse_days, values};
 use crate::daemon::{self, new_cluster};
 
@@ -177,7 +178,8 @@ fn client(folder: &FolderArgs, text: &str, name: &str) -> Result<String> {
     let path = folder.out.join("client.toml");
     durable::write(&path, settings.to_string(), durable::ORDINARY)?;
     Ok(format!(
-        "{} is for the client `{name}`, which may do everything unless `[access]` or users restrict it.\n\
+        "{} is for the client `{name}`, which may read and write unless `[access]` or users restrict it.\n\
+         Only `{CLIENT}` may administer the cluster, unless `access.administrators` names other clients.\n\
          Try it: raft-node status --config {}",
         folder.out.display(),
         output::quoted(&path)

@@ -99,7 +99,8 @@ async fn no_request_succeeds_that_began_after_a_revocation() {
 
 #[tokio::test]
 async fn a_node_that_has_not_heard_of_users_gives_no_backup_once_it_has_caught_up() {
-    let mut nodes = Nodes::start_with(3, STEADY).await;
+    let settings = format!("[access]\nadministrators = ['admin', 'guest']\n{STEADY}");
+    let mut nodes = Nodes::start_with(3, &settings).await;
     let behind = nodes.leader(1).await % 3 + 1;
     let others = [behind % 3 + 1, (behind + 1) % 3 + 1];
     nodes.folder.says("upgrade finish --timeout 60s", 0, "");
@@ -111,7 +112,7 @@ async fn a_node_that_has_not_heard_of_users_gives_no_backup_once_it_has_caught_u
     }
     User::secure(nodes.address(others[0])).await;
     others.iter().for_each(|id| nodes.cluster.signal(*id, Signal::STOP).unwrap());
-    nodes.serve(behind, STEADY);
+    nodes.serve(behind, &settings);
     let api = nodes.api(behind);
     eventually("the port is open", async || api.maintenance().status(StatusRequest {}).await.ok()).await;
     let resume = async {

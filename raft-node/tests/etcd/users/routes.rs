@@ -36,7 +36,7 @@ pub(super) fn native(nodes: &Nodes, name: &str) -> Client {
 /// Among these is etcd's CVE-2026-33413.
 #[tokio::test]
 async fn no_route_serves_a_client_without_a_user_or_a_role() {
-    let (nodes, root) = secured(1, "").await;
+    let (nodes, root) = secured(1, "[access]\nadministrators = ['admin', 'stranger', 'guest']\n").await;
     root.ok("lease/grant", json!({ "ID": 7, "TTL": 1000 })).await;
     root.ok("kv/put", json!({ "key": key("a"), "lease": 7 })).await;
     let (anonymous, guest) = (User::anonymous(root.address), User::log_in(root.address, "guest").await);
