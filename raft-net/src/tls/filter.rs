@@ -37,30 +37,16 @@ pub enum Excluded {
     Host,
 }
 
-/// [`Restrictions`] whose file has been read.
-#[derive(Debug, Default)]
-pub(crate) struct Filter {
-    restrictions: Restrictions,
-    revoked: RevocationList,
-}
-
-impl Filter {
-    pub(crate) fn load(restrictions: &Restrictions) -> Result<Self, TlsError> {
-        let revoked = restrictions.revocation_list.as_deref().map(RevocationList::load).transpose()?;
-        Ok(Filter { restrictions: restrictions.clone(), revoked: revoked.unwrap_or_default() })
-    }
-
-    pub(crate) fn revokes(&self, chain: &[CertificateDer<'_>]) -> bool {
-        self.revoked.revokes(chain)
+impl Restrictions {
+    /// Reads the file with the revocation lists, if there is one.
+    pub(super) fn load_list(&self) -> Result<RevocationList, TlsError> {
+        self.revocation_list.as_deref().map_or_else(|| Ok(RevocationList::default()), RevocationList::load)
     }
 
     /// `chain` is what the other end has shown, its own certificate first.
-    pub(crate) fn check(&self, chain: &[CertificateDer<'_>]) -> Result<(), Excluded> {
-        let Restrictions { common_names, hosts, .. } = &self.restrictions;
+    pub(super) fn check_names(&self, chain: &[CertificateDer<'_>]) -> Result<(), Excluded> {
+        let Restrictions { common_names, hosts, .. } = self;
         let own = chain.first();
-        if self.revokes(chain) {
-            return Err(Excluded::Revoked);
-        }
         let name = own.and_then(common_name);
         if !common_names.is_empty() && !name.is_some_and(|name| common_names.contains(&name)) {
             return Err(Excluded::CommonName);

@@ -30,7 +30,7 @@ use serde::{Deserialize, Serialize};
 use crate::text::harmless;
 use crate::tls::explain::malformed;
 pub use crate::tls::filter::{Excluded, Restrictions};
-use crate::tls::filter::{Filter, dns_names, names};
+use crate::tls::filter::{dns_names, names};
 use crate::tls::identity::{TlsError, TlsIdentity, read};
 pub use crate::tls::mixed::SecretPeers;
 use crate::tls::pair::{Binding, Proof, Shown, Use};
@@ -117,7 +117,7 @@ impl HostFiles {
 #[derive(Debug)]
 pub(crate) struct Hosts {
     pub(crate) holder: Holder,
-    filter: Filter,
+    restrictions: Restrictions,
     pub(crate) checks_source: bool,
     pub(super) is_from_secret: bool,
 }
@@ -131,10 +131,6 @@ impl Hosts {
     /// Whether the certificate that begins `chain` has that name.
     pub(crate) fn is_for(&self, chain: &[CertificateDer<'_>], address: &str) -> bool {
         chain.first().is_some_and(|own| names(own, self.name_for(address)))
-    }
-
-    pub(crate) fn revokes(&self, shown: &Shown) -> bool {
-        shown.chains().any(|chain| self.filter.revokes(chain))
     }
 
     pub(crate) fn statement(&self, to: Option<NodeId>) -> Statement {
@@ -168,11 +164,12 @@ impl TlsIdentity {
     /// As for [`load`](Self::load). A certificate that lacks the holder's host is [no error](Self::names_own_host).
     #[doc(hidden)]
     pub fn of_hosts(holder: Holder, files: &HostFiles) -> Result<Self, TlsError> {
-        let filter = Filter::load(&files.restrictions)?;
-        let hosts = Arc::new(Hosts { holder, filter, checks_source: files.checks_source, is_from_secret: false });
+        let revoked = files.restrictions.load_list()?;
+        let restrictions = files.restrictions.clone();
+        let hosts = Arc::new(Hosts { holder, restrictions, checks_source: files.checks_source, is_from_secret: false });
         let ca = read(&files.ca)?;
         let load = |cert: &Path, key: &Path| Self::unchecked(&ca, &read(cert)?, &read(key)?, Some(hosts.clone()));
-        let own = load(&files.cert, &files.key)?;
+        let own = load(&files.cert, &files.key)?.revoking(revoked);
         match &files.client {
             Some((cert, key)) => own.dialling_as(load(cert, key)?).checked(),
             None => own.checked(),
@@ -194,7 +191,7 @@ impl TlsIdentity {
         let seeds: Vec<_> = [secret].into_iter().chain(former).map(seed).collect();
         let (ca, own) = pki::derive(&seeds, SHARED_NAME)?;
         let [ca, cert, key] = [&ca, &own.cert_pem, &own.key_pem].map(|text| Source::in_memory(text));
-        let hosts = Hosts { holder, filter: Filter::default(), checks_source: false, is_from_secret: true };
+        let hosts = Hosts { holder, restrictions: Restrictions::default(), checks_source: false, is_from_secret: true };
         Ok(Self::unchecked(&ca, &cert, &key, Some(Arc::new(hosts)))?.checked()?)
     }
 
@@ -257,6 +254,12 @@ impl TlsIdentity {
         if !hosts.is_for(&shown.for_server, address) {
             return Err(format!("its certificate does not name its host, {}", harmless(host_of(address))));
         }
-        shown.chains().try_for_each(|chain| hosts.filter.check(chain)).map_err(|excluded| excluded.to_string())
+        if self.revokes(shown) {
+            return Err(Excluded::Revoked.to_string());
+        }
+        shown
+            .chains()
+            .try_for_each(|chain| hosts.restrictions.check_names(chain))
+            .map_err(|excluded| excluded.to_string())
     }
 }

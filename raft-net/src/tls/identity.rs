@@ -27,7 +27,7 @@ use crate::tls::mixed::{ByName, SecretPeers};
 use crate::tls::names::{CertifiedName, NameError, PeerIdentity, valid_until};
 use crate::tls::pair::{Binding, Proof, Shown, Use};
 use crate::tls::pem::Source;
-use crate::tls::revocation::RevocationList;
+use crate::tls::revocation::{CrlVersion, KnownCas, RevocationList};
 
 /// ALPN protocol between nodes.
 ///
@@ -144,8 +144,8 @@ pub struct TlsIdentity {
     roots: Arc<RootCertStore>,
     chain: Vec<CertificateDer<'static>>,
     key: Arc<PrivateKeyDer<'static>>,
-    /// Empty if the certificate names hosts: then `hosts` has the list.
     revoked: Arc<RevocationList>,
+    known_cas: Arc<KnownCas>,
     /// There if the certificate names hosts. Then `name` is what this node states.
     hosts: Option<Arc<Hosts>>,
     /// There if the node shows [another certificate](crate::tls::pair) when it dials.
@@ -165,7 +165,9 @@ impl TlsIdentity {
     /// Whether one is a copy of the other. Files that were loaded twice give two different identities.
     #[doc(hidden)]
     pub fn is_copy_of(&self, other: &Self) -> bool {
-        Arc::ptr_eq(&self.key, &other.key) && Arc::ptr_eq(&self.secret_peers, &other.secret_peers)
+        Arc::ptr_eq(&self.key, &other.key)
+            && Arc::ptr_eq(&self.secret_peers, &other.secret_peers)
+            && Arc::ptr_eq(self.list(), other.list())
     }
 
     /// Loads the CA's certificates, our certificate (with intermediates, if any) and its key.
@@ -210,6 +212,7 @@ impl TlsIdentity {
         let counted = chain[1..].iter().filter(|certificate| !authorities.contains(certificate)).chain(&chain[..1]);
         let valid_until = valid_until(counted.map(|certificate| &**certificate)).map_err(unnamed)?;
         let authority_valid_until = authority::valid_until(&chain, &authorities);
+        let known_cas = Arc::new(KnownCas::new(&authorities, &chain));
         let (roots, key) = (Arc::new(roots), Arc::new(private_key));
         let secret_peers = Arc::new(SecretPeers::Any);
         Ok(TlsIdentity {
@@ -221,6 +224,7 @@ impl TlsIdentity {
             chain,
             key,
             revoked: Arc::default(),
+            known_cas,
             hosts,
             client: None,
             other: None,
@@ -231,16 +235,29 @@ impl TlsIdentity {
     /// Refuses the nodes and clients whose certificates are in `list`. A transport that gets the result also ends its
     /// connections with them.
     #[must_use]
-    pub fn revoking(self, list: RevocationList) -> Self {
-        TlsIdentity { revoked: Arc::new(list), ..self }
+    pub fn revoking(mut self, list: RevocationList) -> Self {
+        // A list does not concern the certificates that come from a secret.
+        let is_from_secret = self.is_from_secret();
+        match &mut self.other {
+            Some(from_files) if is_from_secret => Arc::make_mut(from_files).revoked = Arc::new(list),
+            _ => self.revoked = Arc::new(list),
+        }
+        self
+    }
+
+    fn list(&self) -> &Arc<RevocationList> {
+        &self.both_kinds().map_or(self, |(from_files, _)| from_files).revoked
+    }
+
+    /// How new the list is that was given to [`revoking`](Self::revoking).
+    pub fn crl_version(&self) -> CrlVersion {
+        self.list().version()
     }
 
     /// Whether a certificate that the other end has `shown` is revoked.
     pub(crate) fn revokes(&self, shown: &Shown) -> bool {
-        match self.hosts_for(shown) {
-            Some(hosts) => hosts.revokes(shown),
-            None => shown.chains().any(|chain| self.revoked.revokes(chain)),
-        }
+        let kind = self.kind_for(&shown.for_server);
+        shown.chains().any(|chain| kind.revoked.revokes(chain, &kind.known_cas))
     }
 
     pub(super) fn checked(self) -> Result<Self, TlsError> {
@@ -284,7 +301,7 @@ impl TlsIdentity {
                 self.verify(&own.chain, usage, now).map_err(|error| own.refused(error))
             });
         }
-        if self.revoked.revokes(&self.chain) {
+        if self.revoked.revokes(&self.chain, &self.known_cas) {
             let reason = "it is revoked: replace it by a new one".to_owned();
             return Err(TlsError::Untrusted { cert: self.origin.clone(), reason });
         }

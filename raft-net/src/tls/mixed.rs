@@ -75,7 +75,7 @@ impl TlsIdentity {
         }
     }
 
-    fn is_from_secret(&self) -> bool {
+    pub(super) fn is_from_secret(&self) -> bool {
         self.hosts().is_some_and(|hosts| hosts.is_from_secret)
     }
 

@@ -19,8 +19,8 @@ use crate::tls::authority;
 use crate::tls::identity::{TlsError, TlsIdentity, provider};
 use crate::tls::names::{CertifiedName, NameError, PeerIdentity};
 use crate::tls::pem::{self, Source};
-use crate::tls::revocation::key_id;
-pub use crate::tls::revocation::{NotASerial, RevocationList, Serial};
+use crate::tls::revocation::{CaName, key_id};
+pub use crate::tls::revocation::{CrlVersion, NotASerial, RevocationList, Serial};
 
 const DAY: Duration = Duration::from_hours(24);
 
@@ -85,6 +85,7 @@ pub struct CertificateAuthority {
     credentials: Credentials,
     pub(super) issuer: Issuer<'static, AuthorityKey>,
     valid_until: SystemTime,
+    pub(super) name: CaName,
     pub(super) key_id: rcgen::KeyIdMethod,
 }
 
@@ -172,7 +173,13 @@ impl CertificateAuthority {
         let (_, parsed) = X509Certificate::from_der(&certificates[own]).map_err(|_| NameError::NotACertificate)?;
         let key = AuthorityKey { signer, algorithm, public_key: parsed.public_key().subject_public_key.data.to_vec() };
         let issuer = Issuer::from_ca_cert_der(&certificates[own], key)?;
-        Ok(CertificateAuthority { credentials, issuer, key_id: key_id(&parsed), valid_until: authority::end(&parsed) })
+        Ok(CertificateAuthority {
+            credentials,
+            issuer,
+            name: CaName::of(parsed.subject()),
+            key_id: key_id(&parsed),
+            valid_until: authority::end(&parsed),
+        })
     }
 
     /// The authority's own certificate, which every node and client needs, and its key, which must stay secret.

@@ -1,6 +1,6 @@
 //! Revocation lists: how nodes read them, and how an authority writes one.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::path::Path;
 use std::str::FromStr;
@@ -12,11 +12,11 @@ use rustls::pki_types::CertificateDer;
 use time::OffsetDateTime;
 use x509_parser::extensions::ParsedExtension;
 use x509_parser::num_bigint::BigUint;
-use x509_parser::prelude::{CertificateRevocationList, FromDer as _, X509Certificate};
+use x509_parser::prelude::{CertificateRevocationList, FromDer as _, X509Certificate, X509Name};
 
 use crate::tls::filter::parse;
 use crate::tls::identity::{TlsError, provider, read};
-use crate::tls::pem::Source;
+use crate::tls::pem::{self, Source};
 use crate::tls::pki::{CertificateAuthority, Credentials, DEFAULT_VALIDITY, PkiError};
 
 const LIST: &str = "revocation list";
@@ -69,19 +69,88 @@ impl Credentials {
     }
 }
 
+/// The name of a CA. As in RFC 5280, it identifies a certificate together with the serial number, whichever key the CA
+/// had at the time. Names are compared as text, since tools encode them in different ways.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct CaName(String);
+
+impl CaName {
+    pub(super) fn of(name: &X509Name<'_>) -> Self {
+        CaName(name.to_string().to_lowercase())
+    }
+}
+
+/// The CAs that are named in one's own files.
+#[derive(Debug, Default)]
+pub(super) struct KnownCas(BTreeSet<CaName>);
+
+impl KnownCas {
+    /// The `trusted` CAs, and those in one's own `chain`.
+    pub(super) fn new(trusted: &[CertificateDer<'_>], chain: &[CertificateDer<'_>]) -> Self {
+        let subjects = trusted.iter().chain(chain.iter().skip(1)).filter_map(parse).map(|it| CaName::of(it.subject()));
+        let issuers = trusted.iter().chain(chain).filter_map(parse).map(|it| CaName::of(it.issuer()));
+        KnownCas(subjects.chain(issuers).collect())
+    }
+}
+
+/// Whether the CRL of the CA `listed_by` concerns a certificate that was `issued_by` a CA.
+///
+/// The CRL of a known CA concerns only that CA's certificates. Any other CRL concerns all, since the operator has given
+/// it in order to revoke something. Beside the `known` CAs, the issuer of the other end's own certificate counts: the
+/// handshake has verified that name. The rest of the other end's chain may be made up.
+fn concerns(listed_by: &CaName, issued_by: &CaName, known: &KnownCas, issuer_of_leaf: &CaName) -> bool {
+    let is_known = known.0.contains(listed_by) || listed_by == issuer_of_leaf;
+    listed_by == issued_by || !is_known
+}
+
+/// One CRL of a file.
+#[derive(Debug)]
+struct Crl {
+    issuer: CaName,
+    revoked_at: BTreeMap<Serial, OffsetDateTime>,
+    issued_at: u64,
+    number: BigUint,
+    der: Vec<u8>,
+}
+
+/// Tells which of two [`RevocationList`]s is the newer: that one is greater. All fields are 0 without a list.
+///
+/// The time comes first, since a new CA numbers its CRLs from 1 again.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+#[non_exhaustive]
+pub struct CrlVersion {
+    /// When the newest CRL of the file was issued, in seconds since 1970.
+    pub issued_at: u64,
+    /// The number of that CRL, or 0 if it has none.
+    pub number: u64,
+    /// The entries of all CRLs of the file.
+    pub entries: u64,
+}
+
+impl CrlVersion {
+    /// A version with these fields.
+    pub fn new(issued_at: u64, number: u64, entries: u64) -> Self {
+        CrlVersion { issued_at, number, entries }
+    }
+}
+
 /// The certificates that are revoked. The default has none.
 #[derive(Debug, Default)]
 pub struct RevocationList {
-    revoked_at: BTreeMap<Serial, OffsetDateTime>,
-    /// The highest number of the lists that were read. Other tools tell the newer of two lists by their numbers.
-    number: BigUint,
+    loaded: Vec<Crl>,
+    /// These have no issuer until they are [signed](CertificateAuthority::sign_list).
+    added: BTreeMap<Serial, OffsetDateTime>,
 }
 
 impl RevocationList {
     /// Reads all lists in a file, in PEM or DER.
     ///
-    /// A list can only refuse, and comes from the operator. So its version, dates, issuer and signature do not count,
-    /// and no fault in these lets a revoked certificate pass.
+    /// An entry revokes the certificate with its serial number that the list's issuer has issued. If that issuer is no
+    /// known CA, the serial number alone counts. A CA is known if it is named in one's own CA file or chain, or has
+    /// issued the other end's certificate.
+    ///
+    /// A list can only refuse, and comes from the operator. So its version, dates and signature do not count, and no
+    /// fault in these lets a revoked certificate pass.
     ///
     /// # Errors
     /// The file cannot be read, has no list, or has a damaged one.
@@ -91,25 +160,55 @@ impl RevocationList {
         for der in file.revocation_lists(LIST)? {
             let damaged = |_| file.unusable(LIST, "it holds a damaged list: has a line been lost or changed?");
             let (_, list) = CertificateRevocationList::from_der(&der).map_err(damaged)?;
-            for entry in list.iter_revoked_certificates() {
-                all.revoked_at.insert(Serial(entry.serial().clone()), entry.revocation_date.to_datetime());
-            }
-            all.number = all.number.max(list.crl_number().cloned().unwrap_or_default());
+            let entries = list.iter_revoked_certificates();
+            all.loaded.push(Crl {
+                issuer: CaName::of(list.issuer()),
+                revoked_at: entries.map(|it| (Serial(it.serial().clone()), it.revocation_date.to_datetime())).collect(),
+                issued_at: list.last_update().timestamp().try_into().unwrap_or(0),
+                number: list.crl_number().cloned().unwrap_or_default(),
+                der: der.clone(),
+            });
         }
         Ok(all)
     }
 
-    /// Revokes a certificate as of now. Returns `false` if it was revoked already.
+    /// Revokes the certificates with this serial number as of now. Returns `false` if it was listed already.
     pub fn add(&mut self, serial: Serial) -> bool {
-        let is_new = !self.revoked_at.contains_key(&serial);
-        self.revoked_at.entry(serial).or_insert_with(|| SystemTime::now().into());
+        let is_new = !self.contains(&serial);
+        self.added.entry(serial).or_insert_with(|| SystemTime::now().into());
         is_new
     }
 
-    /// Whether a certificate of `chain` is revoked.
-    pub(super) fn revokes(&self, chain: &[CertificateDer<'_>]) -> bool {
-        let is_listed = |it: X509Certificate<'_>| self.revoked_at.contains_key(&Serial::of(&it));
-        !self.revoked_at.is_empty() && chain.iter().filter_map(parse).any(is_listed)
+    /// Whether this serial number is listed, for any issuer.
+    pub fn contains(&self, serial: &Serial) -> bool {
+        self.added.contains_key(serial) || self.loaded.iter().any(|crl| crl.revoked_at.contains_key(serial))
+    }
+
+    /// How new the list is.
+    pub fn version(&self) -> CrlVersion {
+        let newest = self.loaded.iter().max_by_key(|crl| (crl.issued_at, &crl.number));
+        let entries = self.added.len() + self.loaded.iter().map(|crl| crl.revoked_at.len()).sum::<usize>();
+        CrlVersion {
+            issued_at: newest.map_or(0, |crl| crl.issued_at),
+            number: newest.map_or(0, |crl| u64::try_from(&crl.number).unwrap_or(u64::MAX)),
+            entries: entries as u64,
+        }
+    }
+
+    /// Whether a certificate of `chain` is revoked. The first one must have been verified.
+    pub(super) fn revokes(&self, chain: &[CertificateDer<'_>], known: &KnownCas) -> bool {
+        if self.version().entries == 0 {
+            return false;
+        }
+        let chain: Vec<_> = chain.iter().filter_map(parse).collect();
+        let Some(leaf) = chain.first() else { return false };
+        let issuer_of_leaf = CaName::of(leaf.issuer());
+        chain.iter().any(|certificate| {
+            let serial = Serial::of(certificate);
+            let mut listing = self.loaded.iter().filter(|crl| crl.revoked_at.contains_key(&serial));
+            self.added.contains_key(&serial)
+                || listing.any(|crl| concerns(&crl.issuer, &CaName::of(certificate.issuer()), known, &issuer_of_leaf))
+        })
     }
 }
 
@@ -132,7 +231,7 @@ impl CertificateAuthority {
         Ok(issued.iter().map(Serial::of).collect())
     }
 
-    /// The list in PEM, signed by this authority.
+    /// The list in PEM, signed by this authority. The CRLs of other issuers follow it unchanged.
     ///
     /// # Errors
     /// The authority's certificate does not allow it to sign such lists.
@@ -143,16 +242,21 @@ impl CertificateAuthority {
             reason_code: None,
             invalidity_date: None,
         };
+        let (own, others): (Vec<_>, Vec<_>) = list.loaded.iter().partition(|crl| crl.issuer == self.name);
+        // The earlier date of a repeated revocation stays.
+        let entries: BTreeMap<_, _> = list.added.iter().chain(own.iter().flat_map(|crl| &crl.revoked_at)).collect();
+        let last_number = list.loaded.iter().map(|crl| crl.number.clone()).max().unwrap_or_default();
         let now = SystemTime::now();
         let params = CertificateRevocationListParams {
             this_update: now.into(),
             next_update: (now + DEFAULT_VALIDITY).into(),
-            crl_number: (&list.number + 1u8).to_bytes_be().into(),
+            crl_number: (last_number + 1u8).to_bytes_be().into(),
             issuing_distribution_point: None,
-            revoked_certs: list.revoked_at.iter().map(entry).collect(),
+            revoked_certs: entries.into_iter().map(entry).collect(),
             key_identifier_method: self.key_id.clone(),
         };
-        Ok(params.signed_by(&self.issuer)?.pem()?)
+        let others: String = others.iter().map(|crl| pem::encode("X509 CRL", &crl.der)).collect();
+        Ok(params.signed_by(&self.issuer)?.pem()? + &others)
     }
 }
 
@@ -174,57 +278,4 @@ fn has_signed(authority: &CertificateDer<'_>, certificate: &X509Certificate<'_>)
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_serial_is_read_as_openssl_prints_it() {
-        for text in ["0a1b", "serial=0A1B\n", "00:0a:1b"] {
-            assert_eq!(text.parse::<Serial>().unwrap().to_string(), "0a1b");
-        }
-        for text in ["", "a1b", "0x0a1b", "billing", &"11".repeat(21)] {
-            assert!(text.parse::<Serial>().is_err(), "{text}");
-        }
-    }
-
-    #[test]
-    fn no_list_in_a_file_is_passed_over() {
-        let file = tempfile::NamedTempFile::new().unwrap();
-        let ca = CertificateAuthority::generate(DEFAULT_VALIDITY).unwrap();
-        let pem = ca.sign_list(&RevocationList::default()).unwrap();
-        let der = Source::in_memory(&pem).revocation_lists(LIST).unwrap().remove(0);
-        let (pem, der) = (pem.as_bytes(), &der[..]);
-        let is_read = |parts: [&[u8]; 2]| {
-            std::fs::write(&file, parts.concat()).unwrap();
-            RevocationList::load(file.path()).is_ok()
-        };
-        assert!(is_read([pem, pem]) && is_read([der, der]) && is_read([der, b"\n"]));
-        assert!(!is_read([pem, der]) && !is_read([der, pem]) && !is_read([der, &der[..50]]));
-    }
-
-    #[test]
-    fn a_list_keeps_its_entries_and_takes_only_certificates_of_its_authority() {
-        let dir = tempfile::tempdir().unwrap();
-        let saved = |text: &str| {
-            let path = dir.path().join("file");
-            std::fs::write(&path, text).unwrap();
-            path
-        };
-        let [ca, other] = [(); 2].map(|()| CertificateAuthority::generate(DEFAULT_VALIDITY).unwrap());
-        let client = ca.issue_client("c", "x", DEFAULT_VALIDITY).unwrap();
-        let with_authority = saved(&format!("{}{}", ca.credentials().cert_pem, client.cert_pem));
-        assert_eq!(ca.serials_in(&with_authority).unwrap(), [client.serial().unwrap()]);
-        assert!(other.serials_in(&with_authority).unwrap_err().to_string().contains("another authority"));
-        assert!(ca.serials_in(&saved(&ca.credentials().cert_pem)).is_err());
-
-        let mut list = RevocationList::default();
-        // The second has its highest bit set, which takes a further byte in DER.
-        let serials = [client.serial().unwrap(), "ff01".parse().unwrap()];
-        for serial in &serials {
-            assert!(list.add(serial.clone()));
-            list = RevocationList::load(&saved(&ca.sign_list(&list).unwrap())).unwrap();
-        }
-        assert_eq!(list.number, BigUint::from(2u8));
-        assert!(serials.into_iter().all(|serial| !list.add(serial)));
-    }
-}
+mod tests;

@@ -14,11 +14,12 @@ use x509_parser::prelude::X509Certificate;
 use crate::tls::authority;
 use crate::tls::explain::{malformed, out_of_date};
 pub use crate::tls::filter::CommonName;
-use crate::tls::filter::{Excluded, Filter, Restrictions, common_name, has_several_common_names, names, parse};
+use crate::tls::filter::{Excluded, Restrictions, common_name, has_several_common_names, names, parse};
 use crate::tls::identity::{TlsError, authorities, disable_resumption, provider, read};
 use crate::tls::names::{CertifiedName, NameError, PeerIdentity};
 use crate::tls::pem::Source;
 use crate::tls::pki::Credentials;
+use crate::tls::revocation::{KnownCas, RevocationList};
 
 const CLOCK: &str = "this machine's clock";
 /// How to make a certificate that the port takes from a client.
@@ -74,7 +75,9 @@ impl ServerSettings {
 #[derive(Clone)]
 pub struct ServerIdentity {
     config: Arc<ServerConfig>,
-    filter: Arc<Filter>,
+    restrictions: Arc<Restrictions>,
+    revoked: Arc<RevocationList>,
+    known_cas: Arc<KnownCas>,
     certificate: CertificateDer<'static>,
     /// Where the certificate came from.
     origin: String,
@@ -124,6 +127,7 @@ impl ServerIdentity {
         let authorities = authorities.unwrap_or_default();
         let (not_before, not_after) = validity(&chain, &authorities);
         let authority_valid_until = authority::valid_until(&chain, &authorities);
+        let known_cas = Arc::new(KnownCas::new(&authorities, &chain));
         let mut provider = provider();
         provider.cipher_suites.retain(|suite| suite.tls13().is_some() || settings.allows_for_tls12(suite.suite()));
         let provider = Arc::new(provider);
@@ -141,10 +145,11 @@ impl ServerIdentity {
             .with_cert_resolver(Arc::new(SingleCertAndKey::from(shown)));
         config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
         disable_resumption(&mut config);
-        let filter = Arc::new(Filter::load(&settings.restrictions)?);
         let identity = ServerIdentity {
             config: Arc::new(config),
-            filter,
+            restrictions: Arc::new(settings.restrictions.clone()),
+            revoked: Arc::new(settings.restrictions.load_list()?),
+            known_cas,
             certificate,
             origin,
             not_before,
@@ -160,7 +165,16 @@ impl ServerIdentity {
     /// # Errors
     /// The connection must be closed.
     pub fn admits(&self, chain: &[CertificateDer<'_>]) -> Result<(), Excluded> {
-        self.filter.check(chain)
+        if self.revoked.revokes(chain, &self.known_cas) {
+            return Err(Excluded::Revoked);
+        }
+        self.restrictions.check_names(chain)
+    }
+
+    /// Refuses the clients in `list`, in place of those in the list that was loaded.
+    #[must_use]
+    pub fn revoking(self, list: RevocationList) -> Self {
+        ServerIdentity { revoked: Arc::new(list), ..self }
     }
 
     /// For handshakes. After one, ask whether it [admits](Self::admits) the client.
