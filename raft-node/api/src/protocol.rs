@@ -51,6 +51,10 @@ pub const FOUNDING_ID: &str = "founding.id";
 #[doc(hidden)]
 pub const LAST_TERM: &str = "log.last_term";
 
+/// In [`NodeStatus::metrics`], the version of the node's CRL: when it was issued, in seconds since 1970; its number; and
+/// how many entries it has. All are 0 without a CRL. Version 0.4.0 has none of them.
+pub const CRL_VERSION: [&str; 3] = ["crl.issued", "crl.number", "crl.entries"];
+
 /// The name of the only client that may administer the server, a `Replica` or `Shards`, unless their settings say otherwise.
 pub const DEFAULT_ADMINISTRATOR: &str = "admin";
 

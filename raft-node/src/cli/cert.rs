@@ -62,7 +62,7 @@ pub(super) fn make(command: CertCommand) -> Result<String> {
             warn_if_outlived(&authority, &out);
             hand_out(&from, &out, "etcd", &server_holder(&hosts), &authority.issue_server(&hosts, out.validity())?)
         }
-        CertCommand::Revoke { authority: from, revoked } => revoke::run(&load(&from)?.0, &from.dir, revoked),
+        CertCommand::Revoke { authority: from, revoked } => revoke::run(&load(&from)?.0, &from.dir, &revoked),
     }
 }
 

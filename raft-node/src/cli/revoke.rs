@@ -1,9 +1,9 @@
 //! `raft-node cert revoke`: adds certificates to the revocation list in the authority's folder.
 
-use std::fs::File;
+use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 
-use anyhow::{Context as _, Result};
+use anyhow::{Context as _, Result, ensure};
 use clap::Args;
 use raft_net::durable;
 use raft_net::pki::{CertificateAuthority, Credentials, RevocationList, Serial};
@@ -21,11 +21,14 @@ pub(super) struct Revoked {
     /// The serial number of a certificate whose file is lost, in hexadecimal digits
     #[arg(long = "serial", value_name = "NUMBER")]
     serials: Vec<Serial>,
+    /// Revoke a --serial although the folder `issued` has no certificate with that number
+    #[arg(long)]
+    force: bool,
 }
 
 /// Writes the list of the `authority` in `dir` anew. Returns what was done, and what is left to do.
-pub(super) fn run(authority: &CertificateAuthority, dir: &Path, revoked: Revoked) -> Result<String> {
-    let mut serials = revoked.serials;
+pub(super) fn run(authority: &CertificateAuthority, dir: &Path, revoked: &Revoked) -> Result<String> {
+    let mut serials = revoked.serials.clone();
     for file in &revoked.files {
         serials.extend(authority.serials_in(file).context("nothing was revoked")?);
     }
@@ -36,6 +39,15 @@ pub(super) fn run(authority: &CertificateAuthority, dir: &Path, revoked: Revoked
     let has_list = path.symlink_metadata().is_ok();
     let mut list =
         if has_list { RevocationList::load(&path).context("nothing was revoked")? } else { RevocationList::default() };
+    for serial in &revoked.serials {
+        // A mistyped number would revoke nothing, and look like a success.
+        ensure!(
+            revoked.force || list.contains(serial) || has_issued(authority, dir, serial),
+            "nothing was revoked: {} has no certificate with the serial number {serial}. Check the number. If it is \
+             right, --force revokes it",
+            dir.join(ISSUED).display()
+        );
+    }
     let mut lines = Vec::new();
     for serial in serials {
         let what = if list.add(serial.clone()) { "is revoked" } else { "was revoked already" };
@@ -44,7 +56,16 @@ pub(super) fn run(authority: &CertificateAuthority, dir: &Path, revoked: Revoked
     write_list(authority, &list, &path)?;
     let which = if has_list { "" } else { ", a new list," };
     lines.push(format!("Copy {}{which} to every node, over the file that `crl` in [tls] names.", path.display()));
+    let number = RevocationList::load(&path)?.version().number;
+    lines.push(format!("`raft-node status` then shows {number} in the column CRL for each node."));
     Ok(lines.join("\n"))
+}
+
+/// Whether the authority's folder `dir` has a copy of the certificate with this number.
+fn has_issued(authority: &CertificateAuthority, dir: &Path, serial: &Serial) -> bool {
+    let copies = fs::read_dir(dir.join(ISSUED)).into_iter().flatten().flatten().map(|entry| entry.path());
+    let mut copies = copies.filter(|path| path.is_file());
+    copies.any(|path| authority.serials_in(&path).is_ok_and(|serials| serials.contains(serial)))
 }
 
 pub(super) fn write_list(authority: &CertificateAuthority, list: &RevocationList, path: &Path) -> Result<()> {

@@ -1,6 +1,7 @@
 //! `raft-node status`: every node is asked, and each line says what that node knows of itself.
 
 mod can_stop;
+mod crl;
 
 use std::collections::BTreeMap;
 
@@ -19,8 +20,10 @@ use super::{ClientArgs, Done, StatusArgs, commands, output, verify};
 
 type Answers = BTreeMap<NodeId, Result<NodeStatus, Error>>;
 
-const HEADERS: [&str; 13] =
-    ["NODE", "ROLE", "TERM", "LEADER", "START", "COMMIT", "APPLIED", "DURABLE", "LAST", "FREE", "KEYS", "SIZE", "NOTE"];
+const HEADERS: [&str; 14] = [
+    "NODE", "ROLE", "TERM", "LEADER", "START", "COMMIT", "APPLIED", "DURABLE", "LAST", "FREE", "KEYS", "SIZE", "CRL",
+    "NOTE",
+];
 
 pub(super) fn run(args: &StatusArgs) -> Result<Done> {
     let StatusArgs { client: args, timings, can_stop } = args;
@@ -69,6 +72,8 @@ fn as_json(answers: &Answers) -> Value {
             let mut value = json!(status);
             if let Value::Object(fields) = &mut value {
                 fields.insert("reachable".into(), true.into());
+                fields
+                    .insert("lacks_newest_crl".into(), crl::note(status, answers.values().flatten()).is_some().into());
             }
             value
         }
@@ -94,7 +99,8 @@ fn as_table(answers: &Answers) -> String {
                 bytes(status, "disk.free_bytes"),
                 status.metrics.get(STORE_KEYS).map_or("-".into(), u64::to_string),
                 bytes(status, STORE_BYTES),
-                note(status),
+                crl::number(status),
+                note(status, answers),
             ],
             Err(error) => {
                 let mut row = [const { String::new() }; HEADERS.len()];
@@ -155,8 +161,8 @@ fn timings_table(answers: &Answers) -> String {
     output::aligned(&rows)
 }
 
-/// The last column: why the node is not ready, what its followers lack if it leads, and the progress of snapshots.
-fn note(status: &NodeStatus) -> String {
+/// The last column: why the node is not ready, whether its CRL is outdated, what its followers lack if it leads, and the progress of snapshots.
+fn note(status: &NodeStatus, all: &Answers) -> String {
     let not_ready = (!status.not_ready.is_empty()).then(|| format!("not ready: {}", status.not_ready));
     // If the node is not ready, `not_ready` names a refusal that is the cause.
     let refusals = status.refusals.iter().filter(|_| status.not_ready.is_empty());
@@ -179,7 +185,8 @@ fn note(status: &NodeStatus) -> String {
         };
         format!("snapshot {way} node {peer}: {part}")
     });
-    not_ready.into_iter().chain(refusals).chain(followers).chain(transfers).collect::<Vec<_>>().join(", ")
+    let crl = crl::note(status, all.values().flatten());
+    not_ready.into_iter().chain(crl).chain(refusals).chain(followers).chain(transfers).collect::<Vec<_>>().join(", ")
 }
 
 #[cfg(test)]
@@ -239,11 +246,11 @@ mod tests {
     #[test]
     fn the_table_has_a_line_for_each_node() {
         let expected = "\
-NODE  ROLE         TERM  LEADER  START  COMMIT  APPLIED  DURABLE  LAST  FREE   KEYS  SIZE   NOTE
-1     leader       3     1       100    120     119      121      121   80GiB  7     64MiB  not ready: it hands over, node 2 lacks 4 entries (512 B), \
+NODE  ROLE         TERM  LEADER  START  COMMIT  APPLIED  DURABLE  LAST  FREE   KEYS  SIZE   CRL  NOTE
+1     leader       3     1       100    120     119      121      121   80GiB  7     64MiB  -    not ready: it hands over, node 2 lacks 4 entries (512 B), \
 node 3 not heard for 4.3 s and lacks 9000 entries (about 32 MiB), node 4 lacks 121 entries and did not get a snapshot: 11 MiB are free: too few for 31 MiB, node 5 has everything, \
 snapshot to node 3: 25 % of 20 MiB
-2     unreachable                                                                           no answer
+2     unreachable                                                                                no answer
 ";
         assert_eq!(as_table(&answers()), expected);
     }
@@ -261,6 +268,7 @@ snapshot to node 3: 25 % of 20 MiB
     fn who_refuses_a_node_is_told_once() {
         let mut answers = answers();
         let Some(Ok(status)) = answers.get_mut(&NodeId(1)) else { panic!("it answers") };
+        let note = |status: &NodeStatus| note(status, &Answers::new());
         assert!(!note(status).contains("refused by"), "{}", note(status));
         status.not_ready.clear();
         assert!(note(status).starts_with("refused by node 3: who are you, node 2 lacks"), "{}", note(status));

@@ -143,7 +143,7 @@ async fn a_revoked_client_loses_its_connection_and_both_ports() {
     let copy = copies.iter().find(|path| path.contains("/client-shop-")).unwrap();
     folder.says(&format!("cert revoke --ca out/ca {copy}"), 0, "is revoked");
     // A later revocation keeps the earlier one.
-    folder.says("cert revoke --ca out/ca --serial 01", 0, "is revoked");
+    folder.says("cert revoke --ca out/ca --serial 01 --force", 0, "is revoked");
     fs::copy(folder.path("out/ca/crl.pem"), folder.path("out/node-1/crl.pem")).unwrap();
     eventually("its open connection ends", async || shop.range(one("a")).await.err()).await;
     secured.node.prints("the certificate was replaced").await;
@@ -161,7 +161,7 @@ async fn a_revoked_client_loses_its_connection_and_both_ports() {
         fs::write(folder.path(list), "").unwrap();
     }
     folder.says(check, 1, "revocation list");
-    folder.says("cert revoke --ca out/ca --serial 02", 1, "nothing was revoked");
+    folder.says("cert revoke --ca out/ca --serial 02 --force", 1, "nothing was revoked");
 }
 
 #[test]

@@ -445,3 +445,33 @@ fn the_port_of_etcds_api_is_not_taken_for_quic() {
     assert!(!fs::read_to_string(place.path("out/node-1/node.toml")).unwrap().contains("tcp"));
     place.says("RAFT_NODE_TCP=true serve --config out/node-1/node.toml", 1, "`etcd.listen` has that port");
 }
+
+#[test]
+fn an_unknown_serial_is_refused_and_status_shows_who_lacks_a_revocation() {
+    let (place, _) = Place::with_nodes(2);
+    place.says("cert client --ca out/ca --name shop --out shop", 0, "");
+    let cert_pem = fs::read_to_string(place.path("shop/client-shop.pem")).unwrap();
+    let serial = raft_node::pki::Credentials { cert_pem, key_pem: String::new() }.serial().unwrap();
+    let list = || fs::read(place.path("out/ca/crl.pem")).unwrap();
+    let before = list();
+    place.says(&format!("cert revoke --ca out/ca --serial {serial} --serial 77"), 1, "--force");
+    assert_eq!(list(), before);
+    place.says(&format!("cert revoke --ca out/ca --serial {serial}"), 0, "");
+
+    fs::write(place.path("out/node-1/crl.pem"), list()).unwrap();
+    let _nodes = [1, 2].map(|id| place.serve(&format!("serve --config out/node-{id}/node.toml")));
+    let shows = |expected: [(u64, bool); 2]| {
+        eventually("status shows the lists", || {
+            let said = place.run("status --json --config out/client/client.toml").1;
+            let status: serde_json::Value = serde_json::from_str(said.lines().next()?).ok()?;
+            let of = |at: usize| {
+                let node = &status["nodes"][at];
+                node["metrics"]["crl.number"].as_u64().zip(node["lacks_newest_crl"].as_bool())
+            };
+            ([of(0)?, of(1)?] == expected).then_some(())
+        });
+    };
+    shows([(2, false), (1, true)]);
+    fs::write(place.path("out/node-2/crl.pem"), list()).unwrap();
+    shows([(2, false), (2, false)]);
+}

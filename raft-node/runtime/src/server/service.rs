@@ -17,8 +17,8 @@ use quinn::{Connection, RecvStream, SendStream, VarInt};
 use raft_core::{GroupId, Status};
 use raft_net::ClientConnection;
 use raft_node_api::protocol::{
-    CLOSE_TOO_MANY, FOUNDING_ID, FRAME_HEADER, Frame, FrameError, FrameReader, LAST_TERM, Member, NodeStatus, Request,
-    Response,
+    CLOSE_TOO_MANY, CRL_VERSION, FOUNDING_ID, FRAME_HEADER, Frame, FrameError, FrameReader, LAST_TERM, Member,
+    NodeStatus, Request, Response,
 };
 use tokio::sync::{Semaphore, mpsc};
 
@@ -480,6 +480,10 @@ impl Service {
         let mut metrics = (self.metrics)();
         metrics.insert("log.start".to_owned(), status.log_start.index.0);
         metrics.insert(LAST_TERM.to_owned(), status.last_log.term.0);
+        if let Some(reports) = raft.reports() {
+            let crl = reports.tls().borrow().crl_version();
+            metrics.extend(CRL_VERSION.map(str::to_owned).into_iter().zip([crl.issued_at, crl.number, crl.entries]));
+        }
         let transfers = raft.metrics().snapshots.snapshot();
         let standing = readiness::standing(raft);
         let not_ready = readiness::not_ready(status, &transfers, &standing, raft.advice());
