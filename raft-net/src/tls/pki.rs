@@ -85,6 +85,7 @@ pub struct CertificateAuthority {
     credentials: Credentials,
     pub(super) issuer: Issuer<'static, AuthorityKey>,
     valid_until: SystemTime,
+    has_name_constraints: bool,
     pub(super) name: CaName,
     pub(super) key_id: rcgen::KeyIdMethod,
 }
@@ -176,6 +177,7 @@ impl CertificateAuthority {
         Ok(CertificateAuthority {
             credentials,
             issuer,
+            has_name_constraints: !matches!(parsed.name_constraints(), Ok(None)),
             name: CaName::of(parsed.subject()),
             key_id: key_id(&parsed),
             valid_until: authority::end(&parsed),
@@ -190,6 +192,11 @@ impl CertificateAuthority {
     /// When the authority's own certificate expires.
     pub fn valid_until(&self) -> SystemTime {
         self.valid_until
+    }
+
+    /// Whether the authority may sign only certain names. One other name makes a whole certificate invalid.
+    pub fn has_name_constraints(&self) -> bool {
+        self.has_name_constraints
     }
 
     /// A certificate for a node.

@@ -127,7 +127,7 @@ pub(super) enum CertCommand {
     Etcd {
         #[command(flatten)]
         authority: AuthorityArgs,
-        /// A host name or IP address under which clients reach the node; give this for each
+        /// A host name or IP address under which clients reach the node; give this for each. The loopback names are added
         #[arg(long = "host", value_name = "HOST", required = true, value_delimiter = ',', value_parser = parse_host)]
         hosts: Vec<String>,
         #[command(flatten)]

@@ -60,10 +60,21 @@ pub(super) fn make(command: CertCommand) -> Result<String> {
                 bail!("the authority has expired, so etcd's clients would refuse this certificate: {REPLACE}");
             }
             warn_if_outlived(&authority, &out);
+            let hosts = if authority.has_name_constraints() { hosts } else { with_loopback(hosts) };
             hand_out(&from, &out, "etcd", &server_holder(&hosts), &authority.issue_server(&hosts, out.validity())?)
         }
         CertCommand::Revoke { authority: from, revoked } => revoke::run(&load(&from)?.0, &from.dir, &revoked),
     }
+}
+
+/// Adds the names under which tools on the node's own machine reach its port.
+fn with_loopback(mut hosts: Vec<String>) -> Vec<String> {
+    for name in ["localhost", "127.0.0.1", "::1"].map(str::to_owned) {
+        if !hosts.contains(&name) {
+            hosts.push(name);
+        }
+    }
+    hosts
 }
 
 /// The holder of a certificate for etcd's port, as a part of a file's name: `etcd-` and the first host.

@@ -6,10 +6,11 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
-use anyhow::Result;
+use anyhow::{Result, bail};
 use raft_core::NodeId;
 use raft_net::TlsIdentity;
 use raft_net::hosts::{HostFiles, OtherCluster};
+use raft_net::pki::RevocationList;
 use raft_net::tcp::{ServerIdentity, ServerSettings};
 use raft_node::config::drop_in::PeerTrust;
 use raft_node::config::{NodeConfig, TlsFiles};
@@ -30,7 +31,7 @@ const TOLD_EVERY: Duration = Duration::from_hours(24);
 type Contents = Vec<Option<Vec<u8>>>;
 
 /// A certificate that is loaded: that of the node, or that of its port for etcd's API.
-pub(super) trait Identity: Sized {
+pub(super) trait Identity: Clone {
     /// What the log calls it.
     const NAME: &str;
     /// What the log says of new files that cannot be used.
@@ -40,10 +41,10 @@ pub(super) trait Identity: Sized {
 
     fn authority_expires(&self) -> Option<SystemTime>;
 
-    /// Whether clients that dial this host accept the certificate.
-    fn is_for(&self, _host: &str) -> bool {
-        true
-    }
+    /// Whether those who dial this host accept the certificate.
+    fn is_for(&self, host: &str) -> bool;
+
+    fn with_crl(self, list: RevocationList) -> Self;
 
     /// Takes over what does not come from the files.
     fn in_place_of(self, _before: &Self) -> Self {
@@ -61,6 +62,15 @@ impl Identity for TlsIdentity {
 
     fn authority_expires(&self) -> Option<SystemTime> {
         self.authority_valid_until()
+    }
+
+    /// Peers dial a node at only one host.
+    fn is_for(&self, _host: &str) -> bool {
+        self.names_own_host()
+    }
+
+    fn with_crl(self, list: RevocationList) -> Self {
+        self.revoking(list)
     }
 
     fn in_place_of(self, before: &Self) -> Self {
@@ -83,6 +93,10 @@ impl Identity for ServerIdentity {
     fn is_for(&self, host: &str) -> bool {
         self.names(host)
     }
+
+    fn with_crl(self, list: RevocationList) -> Self {
+        self.revoking(list)
+    }
 }
 
 /// Loads the files, and checks them.
@@ -92,7 +106,11 @@ type Load<T> = Box<dyn Fn() -> Result<T> + Send + Sync>;
 pub(super) struct Certificates<T> {
     /// The certificate comes first.
     files: Vec<PathBuf>,
+    /// The one among them that has the CRLs.
+    crl: Option<PathBuf>,
     load: Load<T>,
+    /// The URLs or addresses that the node advertises for this certificate's port.
+    advertised: Vec<String>,
     /// The files that are in use.
     used: Contents,
     /// The files at the last check.
@@ -111,13 +129,14 @@ impl Certificates<TlsIdentity> {
         let Some(drop_in) = &config.drop_in else { return Self::of_node(config.tls.clone(), cluster, id) };
         let (trust, mut holder) = (drop_in.peer_trust.clone(), drop_in.holder(&cluster, id, config.listen));
         holder.other_cluster = other_cluster;
-        let files = match trust.clone() {
+        let (files, crl) = match trust.clone() {
             PeerTrust::Certificates(files) | PeerTrust::Both { files, .. } => {
                 let HostFiles { ca, cert, key, client, restrictions, .. } = files;
                 let client = client.into_iter().flat_map(<[_; 2]>::from);
-                [cert, key, ca].into_iter().chain(client).chain(restrictions.revocation_list).collect()
+                let crl = restrictions.revocation_list;
+                ([cert, key, ca].into_iter().chain(client).chain(crl.clone()).collect(), crl)
             }
-            PeerTrust::Secret(_) | PeerTrust::Nobody => Vec::new(),
+            PeerTrust::Secret(_) | PeerTrust::Nobody => (Vec::new(), None),
         };
         let used = contents(&files);
         let first = trust.identity(holder.clone(), &schemes::at_start(config, drop_in)?)?;
@@ -126,7 +145,8 @@ impl Certificates<TlsIdentity> {
         {
             tracing::warn!(%error, "the files for peers cannot be used, so this member reaches only those with http://");
         }
-        Ok(Self::of(files, used, first, move || Ok(trust.load(holder.clone())?)))
+        let advertised = vec![holder.address.clone()];
+        Ok(Certificates { crl, advertised, ..Self::of(files, used, first, move || Ok(trust.load(holder.clone())?)) })
     }
 
     /// Changes the identity in use.
@@ -136,6 +156,7 @@ impl Certificates<TlsIdentity> {
 
     fn of_node(files: TlsFiles, cluster: String, id: NodeId) -> Result<Self> {
         let watched = [&files.cert, &files.key, &files.ca].into_iter().chain(&files.crl).cloned().collect();
+        let crl = files.crl.clone();
         let loaded = Self::new(watched, move || {
             let tls = files.load()?;
             tls.expect_node(&cluster, id)?;
@@ -143,16 +164,18 @@ impl Certificates<TlsIdentity> {
         })?;
         // A node does not start with a revoked certificate. One that runs takes such a list, for its other entries.
         loaded.current.borrow().check_at(SystemTime::now())?;
-        Ok(loaded)
+        Ok(Certificates { crl, ..loaded })
     }
 }
 
 impl Certificates<ServerIdentity> {
-    /// Loads those of etcd's API.
-    pub(super) fn load_for_port(settings: ServerSettings) -> Result<Self> {
+    /// Loads those of etcd's API, which clients are told to dial at the `advertised` URLs.
+    pub(super) fn load_for_port(settings: ServerSettings, advertised: Vec<String>) -> Result<Self> {
         let ServerSettings { ca, cert, key, restrictions, .. } = settings.clone();
-        let files = [cert, key].into_iter().chain(ca).chain(restrictions.revocation_list).collect();
-        Self::new(files, move || Ok(ServerIdentity::load_with(&settings)?))
+        let crl = restrictions.revocation_list;
+        let files = [cert, key].into_iter().chain(ca).chain(crl.clone()).collect();
+        let loaded = Self::new(files, move || Ok(ServerIdentity::load_with(&settings)?))?;
+        Ok(Certificates { crl, advertised, ..loaded })
     }
 }
 
@@ -166,7 +189,17 @@ impl<T: Identity> Certificates<T> {
     /// The `first` certificate was loaded after the files had the contents `used`.
     fn of(files: Vec<PathBuf>, used: Contents, first: T, load: impl Fn() -> Result<T> + Send + Sync + 'static) -> Self {
         let current = watch::Sender::new(first);
-        Certificates { files, load: Box::new(load), seen: used.clone(), used, is_told: false, current, url: None }
+        Certificates {
+            files,
+            crl: None,
+            load: Box::new(load),
+            advertised: Vec::new(),
+            seen: used.clone(),
+            used,
+            is_told: false,
+            current,
+            url: None,
+        }
     }
 
     /// Empty for a certificate that comes from a secret.
@@ -194,8 +227,7 @@ impl<T: Identity> Certificates<T> {
             ));
         }
         let Some(url) = &self.url else { return warnings };
-        let address = url.trim_start_matches("https://");
-        let host = address.rsplit_once(':').map_or(address, |(host, _)| host).trim_matches(['[', ']']);
+        let host = host_of(url);
         if !current.is_for(host) {
             warnings.push(format!(
                 "{name} lacks {host} as a subject alternative name, so most clients will refuse it at {url}. If that is \
@@ -236,7 +268,7 @@ impl<T: Identity> Certificates<T> {
         if self.seen == self.used {
             return false;
         }
-        match (self.load)() {
+        match self.load_replacement() {
             Ok(tls) => {
                 tracing::info!(cert = %self.cert().display(), "{} was replaced", T::NAME);
                 self.used.clone_from(&self.seen);
@@ -248,11 +280,46 @@ impl<T: Identity> Certificates<T> {
                 // error is logged once for each change of the files.
                 if !std::mem::replace(&mut self.is_told, true) {
                     tracing::error!(%error, "{}", T::UNUSABLE);
+                    self.reload_crl();
                 }
                 false
             }
         }
     }
+
+    /// Refuses a certificate that would shut out callers who accept the one in use, as that of another machine does.
+    fn load_replacement(&self) -> Result<T> {
+        let new = (self.load)()?;
+        let current = self.current.borrow();
+        if let Some(host) = lost_host(&self.advertised, |host| current.is_for(host), |host| new.is_for(host)) {
+            bail!(
+                "{} lacks {host} as a subject alternative name, and the node advertises that host: is it another \
+                 machine's certificate? To move the node to another host, change its settings and restart it",
+                self.cert().display()
+            );
+        }
+        Ok(new)
+    }
+
+    /// A revocation must not wait until somebody has fixed the other files.
+    fn reload_crl(&mut self) {
+        let Some(Ok(list)) = self.crl.as_deref().map(RevocationList::load) else { return };
+        self.current.send_modify(|current| *current = current.clone().with_crl(list));
+        // What is in use is now from two states of the files.
+        self.used.clear();
+    }
+}
+
+/// The host of a URL, or of `host:port`.
+fn host_of(url: &str) -> &str {
+    let address = url.split_once("://").map_or(url, |(_, address)| address);
+    address.rsplit_once(':').map_or(address, |(host, _)| host).trim_matches(['[', ']'])
+}
+
+/// The first `advertised` host that the `old` certificate names, and the `new` one does not. A host that both lack is
+/// not how callers reach the node, so it must not block a renewal.
+fn lost_host(advertised: &[String], old: impl Fn(&str) -> bool, new: impl Fn(&str) -> bool) -> Option<&str> {
+    advertised.iter().map(|url| host_of(url)).find(|host| old(host) && !new(host))
 }
 
 /// Says so if the `end` of a certificate is near, or has passed.
@@ -307,5 +374,23 @@ mod tests {
         put_cert(&second);
         put_key(&second);
         assert!(!certificates.look() && !certificates.is_told);
+    }
+
+    #[test]
+    fn a_renewal_must_keep_the_advertised_hosts_that_the_certificate_has() {
+        let advertised = ["https://db-1:2379", "https://[::1]:2379", "all:2379"].map(str::to_owned);
+        let cases = [
+            ("db-1 all", "db-1 all", None),
+            ("db-1 all", "db-2 all", Some("db-1")),
+            ("db-1 all", "db-1", Some("all")),
+            ("db-1 ::1", "db-1", Some("::1")),
+            ("db-1 alias", "db-1", None),
+            ("alias", "alias", None),
+            ("db-2", "db-1", None),
+        ];
+        for (old, new, lost) in cases {
+            let names = |names: &'static str| move |host: &str| names.split(' ').any(|name| name == host);
+            assert_eq!(lost_host(&advertised, names(old), names(new)), lost, "from {old} to {new}");
+        }
     }
 }

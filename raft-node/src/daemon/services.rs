@@ -40,7 +40,11 @@ pub(super) fn check(config: &NodeConfig) -> Result<Vec<String>> {
 fn port_certificates(config: &NodeConfig) -> Result<Option<Certificates<ServerIdentity>>> {
     let Some(etcd) = &config.etcd else { return Ok(None) };
     let whose = if config.drop_in.is_some() { "for clients" } else { "of `[etcd]`" };
-    let loaded = etcd.options.tls.clone().map(Certificates::load_for_port).transpose();
+    let advertised = match &config.drop_in {
+        Some(drop_in) => drop_in.client_urls.iter().filter(|url| url.starts_with("https://")).cloned().collect(),
+        None => vec![etcd.advertise.clone()],
+    };
+    let loaded = etcd.options.tls.clone().map(|settings| Certificates::load_for_port(settings, advertised)).transpose();
     let mut certificates = loaded.with_context(|| format!("the certificates {whose} cannot be used"))?;
     if let (Some(certificates), None) = (&mut certificates, &config.drop_in) {
         certificates.url = Some(etcd.advertise.clone());

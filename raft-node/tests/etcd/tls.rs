@@ -23,6 +23,14 @@ fn sample(name: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../raft-net/tests/pki").join(name)
 }
 
+/// Replaces the certificate of the etcd port.
+fn certify(folder: &Folder, host: &str, validity: Duration) {
+    let path = |name| folder.path(name);
+    let authority = CertificateAuthority::load(&path("out/ca/ca.pem"), &path("out/ca/ca.key")).unwrap();
+    let issued = authority.issue_server(&[host.to_owned()], validity).unwrap();
+    issued.write(&path("out/node-1/etcd.pem"), &path("out/node-1/etcd.key")).unwrap();
+}
+
 struct Secured {
     node: Running,
     address: SocketAddr,
@@ -81,14 +89,6 @@ impl Secured {
         fs::write(self.folder.path("unnamed.pem"), params.signed_by(&key, &issuer.unwrap()).unwrap().pem()).unwrap();
         fs::write(self.folder.path("unnamed.key"), key.serialize_pem()).unwrap();
         self.api("out/ca", Some("unnamed"))
-    }
-
-    /// Replaces the port's certificate.
-    fn certify(&self, validity: Duration) {
-        let path = |name| self.folder.path(name);
-        let authority = CertificateAuthority::load(&path("out/ca/ca.pem"), &path("out/ca/ca.key")).unwrap();
-        let issued = authority.issue_server(&["127.0.0.1".to_owned()], validity).unwrap();
-        issued.write(&path("out/node-1/etcd.pem"), &path("out/node-1/etcd.key")).unwrap();
     }
 
     fn copy(&self, name: &str, to: &str) {
@@ -310,8 +310,39 @@ async fn the_certificate_of_the_port_is_checked_at_the_start() {
 }
 
 #[tokio::test]
-async fn a_reload_warns_of_a_missing_host_and_an_expired_authority_as_the_check_does() {
+async fn a_reload_keeps_the_certificate_for_the_advertised_host_and_takes_the_crl() {
     let secured = Secured::start("").await;
+    let folder = &secured.folder;
+    let shop = secured.client("shop");
+    shop.put("a", "1").await.unwrap();
+    certify(folder, "db-2.example", Duration::from_hours(24));
+    secured.node.prints("lacks 127.0.0.1").await;
+    folder.says("cert revoke --ca out/ca clients/client-shop.pem", 0, "");
+    fs::copy(folder.path("out/ca/crl.pem"), folder.path("out/node-1/crl.pem")).unwrap();
+    eventually("the revoked client is cut off", async || shop.range(one("a")).await.err()).await;
+    secured.admin().put("a", "2").await.unwrap();
+}
+
+#[test]
+fn a_renewed_certificate_has_the_loopback_names_like_that_from_init() {
+    let folder = Folder::new();
+    folder.says("init --cluster prod --out out --node 1=db-1:7401 --etcd", 0, "");
+    folder.says("cert etcd --ca out/ca --host db-1 --out new", 0, "");
+    for dir in ["out/node-1", "new"] {
+        let [cert, key] = ["pem", "key"].map(|ending| folder.path(&format!("{dir}/etcd.{ending}")));
+        let identity = ServerIdentity::load(&folder.path("out/ca/ca.pem"), &cert, &key).unwrap();
+        assert!(["db-1", "localhost", "127.0.0.1", "::1"].iter().all(|host| identity.names(host)), "{dir}");
+    }
+}
+
+#[tokio::test]
+async fn a_reload_warns_of_a_missing_host_and_an_expired_authority_as_the_check_does() {
+    let Secured { node, address, folder } = Secured::start("").await;
+    // Only a node whose certificate lacks its host takes another such certificate.
+    drop(node);
+    certify(&folder, "db-2.example", Duration::from_hours(24));
+    let secured = Secured { node: folder.start("serve --config out/node-1/node.toml"), address, folder };
+    secured.node.prints("lacks 127.0.0.1").await;
     let metrics = SocketAddr::new(secured.address.ip(), secured.address.port() + 2063);
     let own = secured.folder.path("out/node-1/etcd.pem");
     fs::write(own, ["by-expired.pem", "ca-expired.pem"].map(|name| fs::read(sample(name)).unwrap()).concat()).unwrap();
@@ -351,11 +382,11 @@ async fn a_node_is_not_healthy_while_the_certificate_of_its_port_is_out_of_date(
         let mut health = Http::send(metrics, "GET /health", "").await;
         (health.status == status && health.line().await?.contains(words)).then_some(())
     };
-    secured.certify(Duration::from_secs(15));
+    certify(&secured.folder, "127.0.0.1", Duration::from_secs(15));
     secured.node.prints("the certificate of `[etcd]` expires soon").await;
     eventually("it tells", async || has_health(503, "no client can connect to its etcd port").await).await;
     assert_eq!(Http::send(metrics, "GET /livez", "").await.status, 200);
-    secured.certify(Duration::from_hours(24));
+    certify(&secured.folder, "127.0.0.1", Duration::from_hours(24));
     eventually("it is well again", async || has_health(200, "ready").await).await;
     secured.admin().put("a", "1").await.unwrap();
 }

@@ -33,11 +33,9 @@ pub(super) fn listen(address: &str) -> Result<SocketAddr> {
     })
 }
 
-/// The names in the certificate of the etcd port, for a node that is reached at `address`.
+/// The hosts to give to `cert etcd`, for a node that is reached at `address`.
 pub(super) fn certified_hosts(address: &str) -> Result<Vec<String>> {
-    let own = parse_host(host_of(address)).map_err(anyhow::Error::msg)?;
-    let local = ["localhost", "127.0.0.1", "::1"].map(str::to_owned).into_iter().filter(|host| *host != own);
-    Ok([own.clone()].into_iter().chain(local).collect())
+    Ok(vec![parse_host(host_of(address)).map_err(anyhow::Error::msg)?])
 }
 
 /// Where each node serves etcd's API.

@@ -383,3 +383,22 @@ async fn members_that_listen_at_several_addresses_come_back_without_their_peer_u
         members[0].put("a").await;
     }
 }
+
+#[tokio::test]
+async fn a_member_keeps_its_certificates_if_new_ones_lack_its_hosts() {
+    let (folder, [member]) = (Folder::new(), members_at("https", [11]));
+    let ca = Authority::new(&folder);
+    ca.issue("peer", &["127.0.0.11"], BOTH);
+    ca.issue("server", &["127.0.0.1"], BOTH);
+    let url = format!("https://{}", member.client);
+    let for_clients = format!(
+        "--listen-client-urls {url} --advertise-client-urls {url} --cert-file server.pem --key-file server.key"
+    );
+    let running = member.serve(&folder, &format!("{} {for_clients}", certified("peer"))).await;
+    for name in ["peer", "server"] {
+        ca.issue(name, &["127.0.0.12"], BOTH);
+        running.prints(&format!("{name}.pem lacks 127.0.0.1")).await;
+    }
+    assert!(!running.output().contains("was replaced"));
+    folder.says(&format!("etcdctl --endpoints {url} --cacert ca.pem put a 1"), 0, "OK");
+}
