@@ -2,7 +2,34 @@
 
 use std::fmt;
 
-use raft_core::NodeId;
+use raft_core::{LogIndex, NodeId};
+
+/// Why a copy has failed, for the ports without a login. It has no room for an application's text, which may quote data.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum FailureKind {
+    /// The application has panicked at this index.
+    Panic(LogIndex),
+    /// The application cannot decode the command at this index.
+    UnknownCommand(LogIndex),
+    /// The copy has stopped for another reason, and had applied this index.
+    Stopped(LogIndex),
+    CannotOpen,
+    /// The node's disk should have the copy, and does not.
+    Missing,
+}
+
+impl fmt::Display for FailureKind {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            FailureKind::Panic(index) => write!(f, "the command at index {index} has panicked"),
+            FailureKind::UnknownCommand(index) => write!(f, "the command at index {index} cannot be decoded"),
+            FailureKind::Stopped(index) => write!(f, "its copy has failed after index {index}"),
+            FailureKind::CannotOpen => f.write_str("its copy cannot be opened"),
+            FailureKind::Missing => f.write_str("its copy is missing, because the disk was reverted"),
+        }
+    }
+}
 
 /// What a node has found to be wrong with a shard.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -15,7 +42,7 @@ pub enum Trouble {
     },
     /// The node's copy has known no leader for several election timeouts.
     NoLeader,
-    /// The node's copy has stopped, or cannot be opened, for this reason.
+    /// The node's copy has stopped, or cannot be opened, for this reason. The reason may quote the application's data.
     Failed(String),
     /// The node's copy runs, but one of its snapshots is damaged.
     DamagedSnapshot(String),

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use raft_core::GroupId;
 use raft_node_api::ShardId;
+use raft_node_cluster::trouble::FailureKind;
 use raft_node_replica::Replica;
 use tokio::sync::watch;
 
@@ -11,7 +12,7 @@ pub(crate) enum CopyState<A> {
     Opening,
     Open(Replica<A>),
     /// It cannot be opened, or has stopped, for this reason.
-    Failed(String),
+    Failed(FailureKind, String),
     /// The shard has a newer generation. The files stay until the shard is deleted.
     SetAside,
 }
@@ -75,7 +76,7 @@ impl<A> Clone for CopyState<A> {
         match self {
             CopyState::Opening => CopyState::Opening,
             CopyState::Open(replica) => CopyState::Open(replica.clone()),
-            CopyState::Failed(why) => CopyState::Failed(why.clone()),
+            CopyState::Failed(kind, why) => CopyState::Failed(*kind, why.clone()),
             CopyState::SetAside => CopyState::SetAside,
         }
     }

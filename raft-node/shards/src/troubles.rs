@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 use raft_core::{NodeId, Role};
 use raft_node_api::ShardId;
-use raft_node_cluster::trouble::Trouble;
+use raft_node_cluster::trouble::{FailureKind, Trouble};
 use raft_node_replica::Replicated;
 
 use crate::copies::CopyState;
@@ -27,6 +27,7 @@ const STUCK_AFTER: Duration = Duration::from_mins(10);
 #[cfg_attr(not(feature = "monitoring"), allow(dead_code))]
 pub(crate) struct Findings {
     pub(crate) troubles: Vec<(ShardId, Trouble)>,
+    failures: BTreeMap<ShardId, FailureKind>,
     copies: usize,
     leaders: usize,
 }
@@ -94,7 +95,10 @@ fn check<A: Replicated>(host: &Host<A>, leaderless: &mut Lasting, moving: &mut L
         }
         match state {
             CopyState::Opening => {}
-            CopyState::Failed(why) => add(Trouble::Failed(why)),
+            CopyState::Failed(kind, why) => {
+                add(Trouble::Failed(why));
+                found.failures.insert(shard, kind);
+            }
             CopyState::SetAside => add(Trouble::SetAside),
             CopyState::Open(copy) => {
                 let state = copy.raft().watch().borrow().clone();
@@ -159,7 +163,7 @@ mod monitored {
         fn overview(&self) -> Overview {
             let shards = self.host.upgrade().map_or(0, |host| host.map().shards.len());
             let findings = self.findings.lock();
-            let mut overview = Overview::of(&findings.troubles);
+            let mut overview = Overview::of(&findings.troubles, &findings.failures);
             overview.shards = shards;
             overview.copies = findings.copies;
             overview.leaders = findings.leaders;

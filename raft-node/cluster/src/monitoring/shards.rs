@@ -1,5 +1,6 @@
 //! What monitoring tells of a node's shards: a few sums, and the worst troubles. Its size has a limit.
 
+use std::collections::BTreeMap;
 use std::fmt;
 
 use prometheus_client::collector::Collector;
@@ -10,11 +11,11 @@ use raft_node_api::ShardId;
 use raft_node_runtime::Raft;
 
 use super::text::one_line;
-use crate::trouble::Trouble;
+use crate::trouble::{FailureKind, Trouble};
 
 /// Most troubles that are named. The others are only counted.
 const MOST_NAMED: usize = 20;
-/// Most characters in the text of one trouble, which may quote the application.
+/// Most characters in the text of one trouble.
 const LONGEST_TEXT: usize = 400;
 
 /// The counter in a node's status that says how many troubles concern its own copies.
@@ -47,8 +48,9 @@ pub struct Overview {
 }
 
 impl Overview {
-    /// Has these `troubles`, and as yet no shards.
-    pub fn of(troubles: &[(ShardId, Trouble)]) -> Self {
+    /// Has these `troubles`, and as yet no shards. Anybody may read an overview, so the kinds of the `failures` replace
+    /// their texts.
+    pub fn of(troubles: &[(ShardId, Trouble)], failures: &BTreeMap<ShardId, FailureKind>) -> Self {
         let mut overview = Overview::default();
         for (_, trouble) in troubles {
             overview.counts[trouble.rank()] += 1;
@@ -59,6 +61,12 @@ impl Overview {
         // A shard may have several older copies, and a metric must not be there twice.
         worst.dedup_by_key(|(shard, trouble)| (trouble.rank(), *shard));
         overview.worst = worst.into_iter().take(MOST_NAMED).cloned().collect();
+        for (shard, trouble) in &mut overview.worst {
+            if let Trouble::Failed(why) = trouble {
+                let kind = failures.get(shard).map_or_default(|kind| format!("{kind}; "));
+                *why = format!("{kind}the node's log and `Shards::troubles` have the details");
+            }
+        }
         overview
     }
 
@@ -116,10 +124,13 @@ mod tests {
     #[test]
     fn only_the_worst_troubles_are_named_and_each_stays_on_a_short_line() {
         let mut troubles: Vec<_> = (0..1000).map(|id| (ShardId(id), Trouble::SetAside)).collect();
-        troubles.push((ShardId(2000), Trouble::Failed("a\nb".repeat(9999))));
-        let overview = Overview::of(&troubles);
+        troubles.push((ShardId(2000), Trouble::DamagedSnapshot("a\nb".repeat(9999))));
+        let overview = Overview::of(&troubles, &BTreeMap::new());
         let lines = overview.lines();
-        assert!(lines.starts_with("Shard 2000 has stopped at this node: a\\nb") && lines.len() < 2500, "{lines}");
+        assert!(
+            lines.starts_with("Shard 2000 has a damaged snapshot at this node: a\\nb") && lines.len() < 2500,
+            "{lines}"
+        );
         assert_eq!(lines.lines().nth(MOST_NAMED), overview.rest().as_deref());
         assert!(lines.contains("981 more"), "{lines}");
 

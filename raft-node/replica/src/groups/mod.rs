@@ -17,7 +17,8 @@ use raft_node_api::StateMachine;
 use raft_node_api::protocol::{Request, Response};
 use raft_node_cluster::node::ClusterNode;
 use raft_node_cluster::route::Router;
-use raft_node_runtime::{GroupError, GroupOptions, StartError};
+use raft_node_cluster::trouble::FailureKind;
+use raft_node_runtime::{Fatal, GroupError, GroupOptions, StartError};
 use tokio::sync::{Semaphore, oneshot, watch};
 
 use self::folder::Folder;
@@ -25,7 +26,7 @@ use crate::app::App;
 use crate::builder::ReplicaBuilder;
 use crate::checksums::Mode;
 use crate::handle::{Node, Replica};
-use crate::machine::Machine;
+use crate::machine::{Failure, Machine};
 use crate::marker::Owner;
 pub use crate::opener::Opener;
 use crate::opener::blocking;
@@ -53,6 +54,16 @@ impl<A: Replicated> ReplicaBuilder<A> {
     pub fn with_home<H: App>(self, home: H) -> (ReplicaBuilder<H>, GroupSettings<A>) {
         let (builder, settings) = self.into_home(Opener::in_memory(|| home));
         (builder, GroupSettings(settings))
+    }
+}
+
+/// The kind of the `failure` that has stopped a `replica`.
+pub fn failure_kind<A: Replicated>(replica: &Replica<A>, failure: &Fatal) -> FailureKind {
+    let of_machine = if let Fatal::StateMachine(cause) = failure { cause.downcast_ref() } else { None };
+    match of_machine {
+        Some(Failure::Panic(index, _)) => FailureKind::Panic(*index),
+        Some(Failure::Unknown(index, _)) => FailureKind::UnknownCommand(*index),
+        _ => FailureKind::Stopped(replica.node.shared.feed.state_index()),
     }
 }
 

@@ -6,6 +6,8 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use raft_node_api::ShardId;
+use raft_node_cluster::trouble::FailureKind;
+use raft_node_replica::groups::failure_kind;
 use raft_node_replica::{Replica, Replicated};
 use raft_node_runtime::{GroupError, GroupOptions};
 use tokio::sync::{mpsc, oneshot, watch};
@@ -168,7 +170,11 @@ impl<A: Replicated> Keeper<A> {
                 (CopyStep::Missing { generation }, _) => {
                     if !self.set_aside.contains(generation) {
                         let why = "this node has founded the shard, but its disk has no copy: the disk was reverted";
-                        self.host.copies.set(self.shard, *generation, CopyState::Failed(why.to_owned()));
+                        self.host.copies.set(
+                            self.shard,
+                            *generation,
+                            CopyState::Failed(FailureKind::Missing, why.to_owned()),
+                        );
                     }
                     return Ok(step);
                 }
@@ -233,8 +239,9 @@ impl<A: Replicated> Keeper<A> {
         let options = options.tune(move |config| config.priority = priority);
         copies.begin(self.shard, generation);
         let opened = groups.open(self.shard.group(generation), options, open(self.shard)).await;
-        let copy =
-            opened.inspect_err(|error| copies.set(self.shard, generation, CopyState::Failed(error.to_string())))?;
+        let copy = opened.inspect_err(|error| {
+            copies.set(self.shard, generation, CopyState::Failed(FailureKind::CannotOpen, error.to_string()));
+        })?;
         crate::route::lead_on(&self.host, self.shard, &copy);
         copies.set(self.shard, generation, CopyState::Open(copy.clone()));
         self.stored.insert(generation);
@@ -260,7 +267,8 @@ impl<A: Replicated> Keeper<A> {
             Ok(()) => Run::Closed,
             Err(error) => {
                 tracing::error!(shard = self.shard.0, %error, "this node's copy of the shard has stopped");
-                self.host.copies.set(self.shard, *generation, CopyState::Failed(error.to_string()));
+                let failed = CopyState::Failed(failure_kind(copy, &error), error.to_string());
+                self.host.copies.set(self.shard, *generation, failed);
                 Run::Failed(log_of(copy))
             }
         };

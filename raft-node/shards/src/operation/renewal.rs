@@ -83,7 +83,7 @@ impl<A: Replicated> Shards<A> {
             let mut states = self.host.copies.watch();
             loop {
                 for key in filling(&self.host.map()) {
-                    if let Some(CopyState::Failed(why)) = states.borrow().get(&key) {
+                    if let Some(CopyState::Failed(_, why)) = states.borrow().get(&key) {
                         return ReplicaError::OutcomeUnknown(format!("shard {} cannot be opened: {why}", key.0));
                     }
                 }

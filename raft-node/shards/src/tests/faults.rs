@@ -189,7 +189,7 @@ async fn a_shard_that_panics_stops_no_other_and_can_be_deleted() {
     only.create(ShardId(1), 1).await.unwrap();
     let poisoned = only.shard(SHARD);
     let submitted = tokio::spawn(async move { poisoned.submit(POISON).await });
-    until(async || only.host.copies.all().iter().any(|(_, state)| matches!(state, CopyState::Failed(_)))).await;
+    until(async || only.host.copies.all().iter().any(|(_, state)| matches!(state, CopyState::Failed(..)))).await;
     assert_eq!(only.shard(ShardId(1)).submit(1).await, Ok(1));
 
     only.delete(SHARD).await.unwrap();

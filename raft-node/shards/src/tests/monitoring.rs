@@ -50,6 +50,13 @@ async fn only_shards_in_trouble_are_named_and_none_is_woken() {
     until_it_says(&holder, "/health", &[" 200 ", named]).await;
     until_it_says(&holder, "/", &[named, "repair_copy"]).await;
     until_it_says(&other, "/", &[&format!("Node {} has trouble with 1 of its copies", holder.id())]).await;
+    until_it_says(&holder, "/", &["the command at index", "has panicked"]).await;
+    // The text of the panic quotes the command.
+    let data = POISON.to_string();
+    assert!(holder.troubles().iter().any(|(_, trouble)| trouble.to_string().contains(&data)));
+    for path in ["/", "/health", "/health/shards", "/metrics", "/readyz?verbose", "/livez?verbose"] {
+        assert!(!get(&holder, path).await.contains(&data), "{path}");
+    }
     let metrics = get(&holder, "/metrics").await;
     assert!(metrics.contains("\nraft_shard_trouble{shard=\"7\",kind=\"failed\"} 1\n"), "{metrics}");
     assert!(!metrics.contains("shard=\"1\""), "{metrics}");

@@ -161,8 +161,9 @@ fn no_answer(survey: &Survey, id: NodeId) -> Problem {
 
 fn behind(survey: &Survey, id: NodeId) -> Option<Problem> {
     let lag = survey.lag(id)?;
-    let remedy = if let Some(why) = survey.of_leader()?.unsent_snapshots.get(&id) {
-        format!("Remove what keeps it from getting a snapshot: {why}.")
+    let remedy = if survey.of_leader()?.unsent_snapshots.contains_key(&id) {
+        // The reason may be an error of the application, which may quote its data.
+        "Remove what keeps it from getting a snapshot. The leader's log says what that is.".to_owned()
     } else if lag.silent_ms > 0 {
         "Check the network between it and the leader, and its log.".to_owned()
     } else if lag.needs_snapshot {

@@ -150,15 +150,22 @@ fn what_nodes_say_stays_text_and_no_number_is_too_large() {
     survey.others.insert(NodeId(3), Err(text()));
     let leader = node(&mut survey, 2);
     (leader.role, leader.version, leader.not_ready) = (text(), text(), text());
-    leader.unsent_snapshots.insert(NodeId(1), text());
     for key in ["disk.size_bytes", "disk.reserved_bytes", "certificate.expires", "scrub.finished", "repair.finished"] {
         leader.metrics.insert(key.into(), u64::MAX);
     }
     let starting = Frame { cluster: "c", id: NodeId(1), now: u64::MAX, is_paused: true }.without_status(&text());
-    for (page, places) in [(page(&survey), 10), (starting, 1)] {
+    for (page, places) in [(page(&survey), 9), (starting, 1)] {
         assert!(!page.contains("<img") && !page.contains('\u{202e}'), "{page}");
         assert_eq!(page.matches(r"&lt;img src=x&gt;&quot;&amp;\xe2\x80\xae").count(), places, "{page}");
     }
+}
+
+#[test]
+fn the_error_of_a_snapshot_is_not_shown() {
+    let mut survey = healthy();
+    node(&mut survey, 2).unsent_snapshots.insert(NodeId(1), "cannot encode the password".to_owned());
+    assert_eq!(only_problem(&survey, "Node 1 does not keep up"), Severity::Warning);
+    assert!(!page(&survey).contains("password"));
 }
 
 #[test]
