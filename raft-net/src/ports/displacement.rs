@@ -62,12 +62,16 @@ impl Crowd {
 /// The position of a crowd, and the number of its connection that is displaced. They compete for so many `places`.
 ///
 /// Stalled connections go first, then idle ones, then those that are behind. Newcomers need a moment for their handshake,
-/// so a quarter of the places may be awaited before the last two kinds are spared. Each time, the largest crowd gives way.
+/// so a quarter of the places may be awaited before the last two kinds are spared. But newcomers get at most half of the
+/// places that are not served. Otherwise a burst of them would evict every idle client from a port that is nearly full
+/// of watches. Each time, the largest crowd gives way.
 pub(super) fn choose(crowds: &[Crowd], places: usize) -> Option<(usize, u64)> {
     let count = |state| crowds.iter().map(|crowd| crowd.in_state(state).count()).sum::<usize>();
+    let candidates: usize = crowds.iter().map(|crowd| crowd.candidates.len()).sum();
+    let most_awaited = (places / 4).min(candidates / 2);
     let state = if count(State::Stalled) > 0 {
         State::Stalled
-    } else if count(State::Awaited) > places / 4 {
+    } else if count(State::Awaited) > most_awaited {
         State::Awaited
     } else if count(State::Idle) > 0 {
         State::Idle
@@ -112,6 +116,15 @@ mod tests {
         ] {
             assert_eq!(choose(&[crowd(states)], 4).map(|(_, number)| number), expected, "{states:?}");
         }
+    }
+
+    #[test]
+    fn at_a_port_that_is_nearly_full_of_watches_newcomers_evict_each_other() {
+        let (places, idle_client) = (100, || crowd(&[Idle]));
+        assert_eq!(choose(&[crowd(&[Idle, Awaited, Awaited, Awaited])], places), Some((0, 1)));
+        assert_eq!(choose(&[idle_client(), crowd(&[Awaited; 9])], places), Some((1, 0)));
+        assert_eq!(choose(&[idle_client(), crowd(&[Idle, Idle, Idle, Awaited])], places), Some((1, 1)));
+        assert_eq!(choose(&[idle_client(), crowd(&[Awaited])], places), Some((0, 0)), "a handshake can finish");
     }
 
     #[test]
