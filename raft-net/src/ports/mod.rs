@@ -16,4 +16,4 @@ pub use activity::{Activity, Mark};
 pub use log_limit::LogLimit;
 pub use open_files::OpenFiles;
 pub(crate) use places::network;
-pub use places::{CLIENT_TIMEOUT, Eviction, Origin, Place, Places};
+pub use places::{CLIENT_TIMEOUT, Eviction, Origin, Place, Places, STREAM_TIMEOUT};

@@ -16,6 +16,8 @@ pub const CLIENT_TIMEOUT: Duration = Duration::from_secs(30);
 /// The client of a stream may pause so many times longer. TCP and HTTP/2 report a slow reader's progress only in large
 /// steps, which can be minutes apart.
 const STREAM_TIMEOUT_FACTOR: u32 = 10;
+/// How long the client of a stream may pause at a port with the [`CLIENT_TIMEOUT`].
+pub const STREAM_TIMEOUT: Duration = CLIENT_TIMEOUT.saturating_mul(STREAM_TIMEOUT_FACTOR);
 /// So many connections from the address of a peer are displaced last.
 const FOR_A_PEER: usize = 8;
 

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::stream::{self, StreamExt as _};
+use raft_net::ports::STREAM_TIMEOUT;
 use raft_node_etcd_proto::etcdserverpb as pb;
 use raft_node_kv::service::Error;
 use raft_node_runtime::write_backup;
@@ -18,7 +19,7 @@ use crate::files::{Hashed, export};
 /// Bytes of a backup in one message.
 const PIECE: usize = 256 << 10;
 /// A client that takes no message for so long is cut off, because a view keeps the store's old files on the disk.
-const READ_WITHIN: Duration = Duration::from_secs(30);
+const READ_WITHIN: Duration = STREAM_TIMEOUT;
 
 /// Begins a backup of what this node has applied. Each message is the `template` with a piece of the backup.
 pub(super) async fn begin(
@@ -134,6 +135,7 @@ impl Write for Pieces {
 mod tests {
     use std::future::pending;
 
+    use raft_net::ports::CLIENT_TIMEOUT;
     use tokio::sync::oneshot;
 
     use super::*;
@@ -152,6 +154,22 @@ mod tests {
             let write = move |pieces: &mut Pieces| pieces.expecting(expected).write_all(&vec![7; 3 * PIECE]);
             assert_eq!(read(send(write, pb::SnapshotResponse::default(), LONG, pending())).await, remaining.map(Ok));
         }
+    }
+
+    #[tokio::test]
+    async fn a_client_may_pause_for_longer_than_within_an_answer() {
+        let (sender, written) = channel(2);
+        for piece in [1, 2] {
+            sender.send(piece).await.unwrap();
+        }
+        drop(sender);
+        let (messages, mut received) = channel(1);
+        let upload = async {
+            tokio::time::sleep(CLIENT_TIMEOUT + Duration::from_secs(1)).await;
+            [received.recv().await, received.recv().await]
+        };
+        let (relayed, pieces) = tokio::join!(relay(written, messages, READ_WITHIN), upload);
+        assert_eq!((relayed.map_err(|status| status.code()), pieces), (Ok(()), [Some(1), Some(2)]));
     }
 
     #[tokio::test]
