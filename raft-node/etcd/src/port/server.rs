@@ -14,6 +14,7 @@ use raft_net::tcp::ServerIdentity;
 use raft_node_kv::config::EtcdConfig;
 use raft_node_kv::config::Right;
 use raft_node_kv::config::drop_in::Address;
+use raft_node_kv::config::flags::{MAX_CONNECTIONS, USUAL_CONNECTIONS};
 use tokio::runtime::{self, Runtime};
 use tokio::sync::watch::error::RecvError;
 use tokio::sync::watch::{self};
@@ -93,13 +94,13 @@ pub struct Server {
 /// As many places as the settings and the limit of open files allow.
 fn places(config: &EtcdConfig) -> Arc<Places> {
     let files = OpenFiles::of_process();
-    if files.etcd_clients < config.max_connections {
+    let expected = if config.max_connections == MAX_CONNECTIONS { USUAL_CONNECTIONS } else { config.max_connections };
+    if files.etcd_clients < expected {
         tracing::warn!(
-            "the process may open {} files, so the etcd port takes {} connections instead of {}: raise `ulimit -n`, or \
+            "the process may open {} files, so the etcd port takes {} connections instead of {expected}: raise `ulimit -n`, or \
              systemd's `LimitNOFILE`",
             files.limit,
-            files.etcd_clients,
-            config.max_connections
+            files.etcd_clients
         );
     }
     Places::new(config.max_connections.min(files.etcd_clients), CLIENT_TIMEOUT)

@@ -15,6 +15,10 @@ use crate::commands::{MAX_OPERATIONS, MAX_TOTAL};
 
 /// Most bytes of a request. Its command may be twice as long, and must fit into an entry.
 pub const MAX_REQUEST_BYTES: usize = 4 << 20;
+/// The default of `etcd.max_connections` in a node's file.
+pub const USUAL_CONNECTIONS: usize = 8192;
+/// The highest value of `etcd.max_connections`. It leaves the limit to the open files.
+pub const MAX_CONNECTIONS: usize = 1 << 20;
 
 /// Where and how a node serves etcd's v3 API.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -156,7 +160,12 @@ impl EtcdSection {
             tls,
             max_request_bytes,
             max_txn_ops: within("etcd.max_txn_ops", self.max_txn_ops, MAX_OPERATIONS, 1..=MAX_TOTAL)?,
-            max_connections: within("etcd.max_connections", self.max_connections, 8192, 1..=1 << 20)?,
+            max_connections: within(
+                "etcd.max_connections",
+                self.max_connections,
+                USUAL_CONNECTIONS,
+                1..=MAX_CONNECTIONS,
+            )?,
             max_buffered_bytes: within("etcd.max_buffered_bytes", self.max_buffered_bytes, 1 << 30, buffered)?,
             progress_interval,
         })

@@ -45,7 +45,7 @@ use self::variables::{Naming, Variables};
 pub mod flags {
     pub use raft_node_cluster::address::{is_same as is_same_address, parse_listen_address, parse_peer_address};
 
-    pub use super::etcd::MAX_REQUEST_BYTES;
+    pub use super::etcd::{MAX_CONNECTIONS, MAX_REQUEST_BYTES, USUAL_CONNECTIONS};
     pub use super::node::NEW_CLUSTER;
     pub use super::path::{check_path, is_descriptor, is_stream};
     pub use super::text::{is_key_material, read as read_text, visible};

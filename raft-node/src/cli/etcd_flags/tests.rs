@@ -3,6 +3,7 @@ use std::time::Duration;
 
 use raft_net::hosts::SecretPeers;
 use raft_node::config::drop_in::{DropIn, PeerSchemes, PeerTrust};
+use raft_node::config::flags::MAX_CONNECTIONS;
 
 use super::table::{self, Class};
 use super::*;
@@ -146,6 +147,12 @@ fn streams_and_learners_are_limited_only_by_a_number_that_is_given() {
         (Some(u32::MAX), Some(2), 0)
     );
     assert_eq!(limits("--max-concurrent-streams many --max-learners=-1"), (None, None, 2));
+}
+
+#[test]
+fn only_the_open_files_limit_the_connections_unless_a_variable_does() {
+    let limit = |variables| parse("", variables).unwrap().config.etcd.unwrap().max_connections;
+    assert_eq!([limit(""), limit("RAFT_NODE_ETCD_MAX_CONNECTIONS=100")], [MAX_CONNECTIONS, 100]);
 }
 
 #[test]

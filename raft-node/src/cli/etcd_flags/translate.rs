@@ -13,7 +13,7 @@ use anyhow::{Result, bail};
 use raft_net::tcp::CommonName;
 use raft_node::MemberInfo;
 use raft_node::config::drop_in::{DropIn, PEER_SECRET, PortOptions};
-use raft_node::config::flags::{MAX_REQUEST_BYTES, Variables, is_same_address, parse_time};
+use raft_node::config::flags::{MAX_CONNECTIONS, MAX_REQUEST_BYTES, Variables, is_same_address, parse_time};
 use raft_node::config::{NodeConfig, Overrides};
 use raft_node_etcd::url::{SocketUrl, Url, address_of};
 use raft_node_kv::commands::MAX_TOTAL;
@@ -402,6 +402,7 @@ fn node_file(
         insecure = true
         max_request_bytes = {request_bytes}
         max_txn_ops = {operations}
+        max_connections = {MAX_CONNECTIONS}
         token_ttl_ms = {token_ttl}
         progress_interval_ms = {progress}
         "#,
