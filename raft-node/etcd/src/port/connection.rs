@@ -144,6 +144,9 @@ async fn serve_http(client: Client, stream: impl AsyncRead + AsyncWrite + Unpin 
     http.http2().max_pending_accept_reset_streams(MAX_STREAMS as usize);
     http.http2().initial_stream_window_size(STREAM_WINDOW).initial_connection_window_size(CONNECTION_WINDOW);
     http.http2().timer(TokioTimer::new()).auto_date_header(false);
+    if let Some(keep_alive) = api.options.keep_alive {
+        http.http2().keep_alive_interval(keep_alive.interval).keep_alive_timeout(keep_alive.timeout);
+    }
     let mut connection = pin!(http.serve_connection(TokioIo::new(AnyAuthority::new(stream)), service));
     // Errors are the client's: it is gone, or does not speak HTTP.
     tokio::select! {

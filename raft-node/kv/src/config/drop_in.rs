@@ -84,6 +84,30 @@ pub struct PortOptions {
     pub max_streams: Option<u32>,
     /// Most members that were added as learners and are not promoted yet.
     pub max_learners: Option<u32>,
+    pub keep_alive: Option<KeepAlive>,
+}
+
+/// When the port pings a client of HTTP/2.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct KeepAlive {
+    /// The silence after which a ping is sent.
+    pub interval: Duration,
+    /// The connection is closed if the ping has no answer for so long.
+    pub timeout: Duration,
+}
+
+impl KeepAlive {
+    /// As in etcd, there are no pings if either time is zero, and at most one a second.
+    pub fn new(interval: Duration, timeout: Duration) -> Option<Self> {
+        // A deadline must not overflow.
+        const LONGEST: Duration = Duration::from_hours(365 * 24);
+        let is_on = !interval.is_zero() && !timeout.is_zero();
+        is_on.then(|| KeepAlive {
+            interval: interval.clamp(Duration::from_secs(1), LONGEST),
+            timeout: timeout.min(LONGEST),
+        })
+    }
 }
 
 impl PortOptions {
@@ -106,6 +130,7 @@ impl PortOptions {
             token_lifetime: None,
             max_streams: None,
             max_learners: None,
+            keep_alive: None,
         }
     }
 }

@@ -156,6 +156,25 @@ fn only_the_open_files_limit_the_connections_unless_a_variable_does() {
 }
 
 #[test]
+fn clients_are_pinged_only_if_both_times_are_positive() {
+    let seconds = |translated: Result<Translated, String>| {
+        let keep_alive = translated.unwrap().config.etcd.unwrap().options.keep_alive;
+        keep_alive.map(|it| (it.interval.as_secs(), it.timeout.as_secs()))
+    };
+    for (line, expected) in [
+        ("", None),
+        ("--grpc-keepalive-interval 30s", Some((30, 20))),
+        ("--grpc-keepalive-interval 1ms --grpc-keepalive-timeout 5s", Some((1, 5))),
+        ("--grpc-keepalive-interval 0", None),
+        ("--grpc-keepalive-interval -1s", None),
+        ("--grpc-keepalive-interval 30s --grpc-keepalive-timeout 0s", None),
+    ] {
+        assert_eq!(seconds(parse(line, "")), expected, "{line}");
+    }
+    assert_eq!(seconds(of_yaml("grpc-keepalive-interval: 30000000000")), Some((30, 20)));
+}
+
+#[test]
 fn a_restriction_that_would_not_hold_is_refused() {
     for (line, why) in [
         ("--host-whitelist db.example", "Host is not checked"),

@@ -12,7 +12,7 @@ use std::time::Duration;
 use anyhow::{Result, bail};
 use raft_net::tcp::CommonName;
 use raft_node::MemberInfo;
-use raft_node::config::drop_in::{DropIn, PEER_SECRET, PortOptions};
+use raft_node::config::drop_in::{DropIn, KeepAlive, PEER_SECRET, PortOptions};
 use raft_node::config::flags::{MAX_CONNECTIONS, MAX_REQUEST_BYTES, Variables, is_same_address, parse_time};
 use raft_node::config::{NodeConfig, Overrides};
 use raft_node_etcd::url::{SocketUrl, Url, address_of};
@@ -92,6 +92,7 @@ pub(crate) fn translate(given: &Given, environment: &[(OsString, OsString)]) -> 
         // To etcd, 0 streams mean no limit.
         max_streams: optional_limit(given, "max-concurrent-streams", &mut warnings).filter(|most| *most > 0),
         max_learners: optional_limit(given, "max-learners", &mut warnings),
+        keep_alive: keep_alive(given)?,
     };
     let initial_schemes = tls::initial_schemes(given, &peer_urls, has_tls);
     let drop_in = DropIn {
@@ -318,6 +319,12 @@ fn quota(given: &Given, warnings: &mut Vec<String>) -> u64 {
             0
         }
     }
+}
+
+fn keep_alive(given: &Given) -> Result<Option<KeepAlive>> {
+    // To etcd, a negative time means the same as zero.
+    let time = |name| if given.text(name).starts_with('-') { Ok(Duration::ZERO) } else { given.duration(name) };
+    Ok(KeepAlive::new(time("grpc-keepalive-interval")?, time("grpc-keepalive-timeout")?))
 }
 
 /// A JSON web token ends at a fixed time. Clients do not look into tokens, so ours can stand in for them.

@@ -1,13 +1,14 @@
-//! The flags that limit streams and learners.
+//! The flags that limit streams, silence and learners.
 
 use raft_node_etcd_proto::etcdserverpb::MemberAddRequest;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
+use tokio::time::timeout;
 use tonic::Code;
 
 use super::members;
 use crate::client::{Http, assert_fails};
-use crate::cluster::{Folder, eventually};
+use crate::cluster::{Folder, PATIENCE, eventually};
 
 #[tokio::test]
 async fn a_client_of_http2_is_told_the_limit_on_streams() {
@@ -23,6 +24,19 @@ async fn a_client_of_http2_is_told_the_limit_on_streams() {
     stream.read_exact(&mut settings).await.unwrap();
     let limit = settings.chunks(6).find_map(|setting| setting.strip_prefix(&MAX_CONCURRENT_STREAMS));
     assert_eq!(limit, Some(&7_u32.to_be_bytes()[..]));
+}
+
+#[tokio::test]
+async fn a_silent_client_of_http2_is_pinged_and_cut_off_if_it_does_not_answer() {
+    const EMPTY_SETTINGS: &[u8] = b"\0\0\0\x04\0\0\0\0\0";
+    const PING_HEADER: &[u8] = b"\0\0\x08\x06\0\0\0\0\0";
+    let (folder, [member]) = (Folder::new(), members());
+    let _running = member.serve(&folder, "--grpc-keepalive-interval 1s --grpc-keepalive-timeout 1s").await;
+    let mut stream = TcpStream::connect(member.client).await.unwrap();
+    stream.write_all(&[b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n", EMPTY_SETTINGS].concat()).await.unwrap();
+    let mut received = Vec::new();
+    timeout(PATIENCE, stream.read_to_end(&mut received)).await.unwrap().unwrap();
+    assert!(received.windows(PING_HEADER.len()).any(|bytes| bytes == PING_HEADER), "{received:?}");
 }
 
 #[tokio::test]
