@@ -17,8 +17,6 @@ pub(super) const INTERVAL: Duration = Duration::from_millis(200);
 /// Why a step of a duty was not taken.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum Setback {
-    #[error("the cluster has no founding id: it gets one when all members are connected to the leader")]
-    NoFoundingId,
     #[error("the command was not applied in time")]
     TimedOut,
     #[error(transparent)]

@@ -1,8 +1,5 @@
 //! How a store gets history. The leader proposes [`Command::Upgrade`] if the store lacks format 4, and then
 //! [`Command::Enable`] if history is off. So a store that has history in format 3 moves on by itself.
-//!
-//! The leader first waits for the cluster's founding id. That id shows that all members have reached version 0.3.0, which
-//! applies both commands. Version 0.1.0 would pass over them, and diverge in silence.
 
 use std::time::Duration;
 
@@ -24,15 +21,14 @@ enum Step {
 }
 
 /// What a store lacks next. History `is_wanted` by this node's settings; a user's request for it is in `progress`.
-fn next_step(progress: &Progress, is_wanted: bool, has_founding_id: bool) -> Result<Option<Step>, Setback> {
+fn next_step(progress: &Progress, is_wanted: bool) -> Option<Step> {
     let needs_history = is_wanted || progress.phase != Phase::Off;
-    let step = match progress.upgrade {
-        Phase::Off if needs_history => Step::Upgrade,
-        Phase::Prepared => Step::Upgrade,
-        Phase::On if needs_history && progress.phase != Phase::On => Step::Enable,
-        Phase::Off | Phase::On => return Ok(None),
-    };
-    if has_founding_id { Ok(Some(step)) } else { Err(Setback::NoFoundingId) }
+    match progress.upgrade {
+        Phase::Off if needs_history => Some(Step::Upgrade),
+        Phase::Prepared => Some(Step::Upgrade),
+        Phase::On if needs_history && progress.phase != Phase::On => Some(Step::Enable),
+        Phase::Off | Phase::On => None,
+    }
 }
 
 /// Returns when the store has history in format 4.
@@ -43,7 +39,7 @@ pub(super) async fn run(duties: &Duties, service: &KvService) {
     while !is_done(&service.progress()) {
         log.note(advance(duties, service).await, "the store has not switched to history in its newest format yet");
         let before = service.progress();
-        let is_due = next_step(&before, *service.is_switching.borrow(), true).is_ok_and(|step| step.is_some());
+        let is_due = next_step(&before, *service.is_switching.borrow()).is_some();
         let has_moved = |now: &Progress| (now.phase, now.upgrade) != (before.phase, before.upgrade) || is_done(now);
         let _ = timeout(if is_due { INTERVAL / 4 } else { KEYS_CHECKED_EVERY }, progress.wait_for(has_moved)).await;
     }
@@ -59,17 +55,16 @@ async fn advance(duties: &Duties, service: &KvService) -> Result<(), Setback> {
     if leading(service).is_none() {
         return Ok(());
     }
-    let has_founding_id = service.raft().foundings().own().borrow().id().is_some();
-    let lacking = || next_step(&service.progress(), is_wanted, has_founding_id);
-    if lacking()?.is_some() {
+    let lacking = || next_step(&service.progress(), is_wanted);
+    if lacking().is_some() {
         // A new leader may not have applied all of its log yet.
         service.state().await?;
     }
-    if lacking()? == Some(Step::Upgrade) {
+    if lacking() == Some(Step::Upgrade) {
         propose(service, &Command::Upgrade { cluster_id: new_cluster_id() }).await?;
         tracing::info!("the store has switched to its newest format");
     }
-    if lacking()? == Some(Step::Enable) {
+    if lacking() == Some(Step::Enable) {
         let is_new = !duties.takes_native_clients || service.progress().is_untouched;
         propose(service, &Command::Enable { is_new }).await?;
         tracing::info!("history is on");
@@ -88,7 +83,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_store_gets_the_format_and_then_history_but_nothing_without_a_founding_id() {
+    fn a_store_gets_the_format_and_then_history() {
         use Phase::{Off, On, Prepared};
         // History, the format, whether the settings want history, and the step.
         let cases = [
@@ -105,9 +100,7 @@ mod tests {
         ];
         for (phase, upgrade, is_wanted, step) in cases {
             let progress = Progress { phase, upgrade, ..Progress::default() };
-            assert_eq!(next_step(&progress, is_wanted, true).unwrap(), step, "{phase:?}, {upgrade:?}");
-            let waits = matches!(next_step(&progress, is_wanted, false), Err(Setback::NoFoundingId));
-            assert_eq!(waits, step.is_some(), "{phase:?}, {upgrade:?}");
+            assert_eq!(next_step(&progress, is_wanted), step, "{phase:?}, {upgrade:?}");
         }
     }
 }

@@ -64,7 +64,7 @@ fn parse(url: &str, serves_grpc: bool) -> Result<Listen, String> {
     Ok(Listen { address: Address::Tcp(address), is_dual_stack, has_tls: url.has_tls, serves_grpc })
 }
 
-/// Keeps `0.0.0.0` to IPv4 at a port where `others` have an IPv6 address. Version 0.2.0 has served such URLs.
+/// Keeps `0.0.0.0` to IPv4 at a port where `others` have an IPv6 address. Otherwise one of them could not listen.
 fn leave_ipv6(urls: &mut [Listen], others: &[Listen]) {
     for other in others.iter().filter_map(|other| other.address.tcp()).filter(|it| it.is_ipv6() && it.port() != 0) {
         for url in &mut *urls {

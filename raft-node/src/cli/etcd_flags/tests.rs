@@ -146,7 +146,14 @@ fn streams_and_learners_are_limited_only_by_a_number_that_is_given() {
         limits("--max-concurrent-streams 4294967295 --experimental-max-learners 2"),
         (Some(u32::MAX), Some(2), 0)
     );
-    assert_eq!(limits("--max-concurrent-streams many --max-learners=-1"), (None, None, 2));
+}
+
+#[test]
+fn a_limit_that_is_no_number_is_refused() {
+    for word in ["--max-concurrent-streams=many", "--max-learners=-1", "--quota-backend-bytes=8Gi"] {
+        let Ok(CommandLine::Start(given)) = CommandLine::parse(&[word.into()], &[]) else { panic!("{word}") };
+        assert!(translate(&given, &[]).unwrap_err().is::<Usage>(), "{word}");
+    }
 }
 
 #[test]
@@ -344,19 +351,13 @@ fn a_node_at_http_does_without_files_that_it_cannot_use_but_still_restricts_the_
 }
 
 #[test]
-fn a_quota_counts_where_it_is_given_and_a_warning_says_so() {
+fn a_quota_counts_where_it_is_given() {
     assert_eq!(parse("", "").unwrap().config.quota_bytes, None);
-    for (value, quota, warning) in [
-        ("0", None, None),
-        ("-1", None, None),
-        ("8589934592", Some(8 << 30), Some("puts are refused while the store has 8")),
-        ("5", Some(1 << 20), Some("puts are refused")),
-        ("much", None, Some("there is no quota")),
-    ] {
+    for (value, quota, warnings) in
+        [("0", None, 0), ("-1", None, 0), ("8589934592", Some(8 << 30), 0), ("5", Some(1 << 20), 1)]
+    {
         let translated = parse(&format!("--quota-backend-bytes={value}"), "").unwrap();
-        assert_eq!(translated.config.quota_bytes, quota, "{value}");
-        let said = translated.warnings.iter().find(|said| said.contains("quota-backend-bytes"));
-        assert_eq!(said.map(|said| warning.is_some_and(|it| said.contains(it))), warning.map(|_| true), "{said:?}");
+        assert_eq!((translated.config.quota_bytes, translated.warnings.len()), (quota, warnings), "{value}");
     }
 }
 

@@ -90,8 +90,8 @@ pub(crate) fn translate(given: &Given, environment: &[(OsString, OsString)]) -> 
         has_tokens: !given.list("auth-token").is_empty(),
         token_lifetime: token_lifetime(given)?,
         // To etcd, 0 streams mean no limit.
-        max_streams: optional_limit(given, "max-concurrent-streams", &mut warnings).filter(|most| *most > 0),
-        max_learners: optional_limit(given, "max-learners", &mut warnings),
+        max_streams: optional_limit(given, "max-concurrent-streams")?.filter(|most| *most > 0),
+        max_learners: optional_limit(given, "max-learners")?,
         keep_alive: keep_alive(given)?,
     };
     let initial_schemes = tls::initial_schemes(given, &peer_urls, has_tls);
@@ -283,42 +283,27 @@ fn compaction(given: &Given, warnings: &mut Vec<String>) -> Result<(Option<Durat
     }
 }
 
-/// A wrong value only gets a warning, since version 0.2.0 has started with any value.
-fn optional_limit(given: &Given, name: &str, warnings: &mut Vec<String>) -> Option<u32> {
+fn optional_limit(given: &Given, name: &str) -> Result<Option<u32>> {
     if !given.has(name) {
-        return None;
+        return Ok(None);
     }
-    match given.number(name, 0..=u64::MAX) {
-        Ok(most) => Some(most.try_into().unwrap_or(u32::MAX)),
-        Err(error) => {
-            warnings.push(format!("{error}, so it is ignored"));
-            None
-        }
-    }
+    Ok(Some(given.number(name, 0..=u64::MAX)?.try_into().unwrap_or(u32::MAX)))
 }
 
-/// In bytes; 0 for none. A wrong value only gets a warning, since version 0.3.0 has started with any value.
-fn quota(given: &Given, warnings: &mut Vec<String>) -> u64 {
+/// In bytes; 0 for none.
+fn quota(given: &Given, warnings: &mut Vec<String>) -> Result<u64> {
     const NAME: &str = "quota-backend-bytes";
+    const LEAST: u64 = 1 << 20;
     // For etcd, too, a negative number means that there is none.
-    if given.text(NAME).starts_with('-') {
-        return 0;
+    if given.text(NAME).parse::<i64>().is_ok_and(i64::is_negative) {
+        return Ok(0);
     }
-    match given.number(NAME, 0..=u64::MAX >> 1) {
-        Ok(0) => 0,
-        Ok(bytes) => {
-            let (origin, bytes) = (given.origin(NAME), bytes.max(1 << 20));
-            warnings.push(format!(
-                "{origin} has an effect, unlike in version 0.3.0: puts are refused while the store has {} or more",
-                raft_node_cluster::monitoring::text::size(bytes)
-            ));
-            bytes
-        }
-        Err(error) => {
-            warnings.push(format!("{error}, so there is no quota"));
-            0
-        }
+    let bytes = given.number(NAME, 0..=u64::MAX >> 1)?;
+    if (1..LEAST).contains(&bytes) {
+        warnings.push(format!("{} is raised to {LEAST}", given.origin(NAME)));
+        return Ok(LEAST);
     }
+    Ok(bytes)
 }
 
 fn keep_alive(given: &Given) -> Result<Option<KeepAlive>> {
@@ -356,7 +341,7 @@ fn node_file(
     };
     let request_bytes = at_most("max-request-bytes", 1 << 10, MAX_REQUEST_BYTES)?;
     let operations = at_most("max-txn-ops", 1, MAX_TOTAL)?;
-    let quota = quota(given, warnings);
+    let quota = quota(given, warnings)?;
     let election = given.number("election-timeout", 2..=3_600_000)?;
     let heartbeat = given.number("heartbeat-interval", 1..=election / 2)?;
     let idle = Some(given.number("auth-token-ttl", 0..=u32::MAX.into())?).filter(|seconds| *seconds > 0);
