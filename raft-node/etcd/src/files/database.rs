@@ -84,7 +84,8 @@ impl<R: Read + Seek> Database<R> {
             return Err(damaged("it lacks the bucket `key` or `meta`, which every database of etcd has"));
         }
         check_alarms(&mut file)?;
-        let rest = Rest { revision, leases: leases(&mut file)?, auth: users::read(&mut file)?, cluster_id: 0 };
+        let leases = leases(&mut file)?;
+        let rest = Rest { revision, leases, auth: users::read(&mut file)?, cluster_id: 0, awaits_raise: false };
         Ok(Database { file, index, rest, checksum })
     }
 

@@ -55,7 +55,9 @@ fn add_history(needs: &mut Vec<Need>, command: &commands::Command) {
             needs.push(Need::User);
             needs.extend(leases.iter().map(|lease| Need::Lease(Access::Write, *lease)));
         }
-        Command::Compact { .. } | Command::Bump { .. } | Command::Alarm { .. } => needs.push(Need::Root),
+        Command::Compact { .. } | Command::CompactAll | Command::Bump { .. } | Command::Alarm { .. } => {
+            needs.push(Need::Root);
+        }
         Command::Member { edit: MemberEdit::Add { .. } | MemberEdit::Move { .. }, .. } => needs.push(Need::Root),
         Command::Member { edit: MemberEdit::Announce { .. } | MemberEdit::Promoted, .. }
         | Command::Prepare
@@ -64,7 +66,10 @@ fn add_history(needs: &mut Vec<Need>, command: &commands::Command) {
         | Command::Publish { .. }
         | Command::PrepareUpgrade
         | Command::Upgrade { .. }
-        | Command::SetClusterId { .. } => needs.push(Need::Own),
+        | Command::SetClusterId { .. }
+        | Command::EnterFormat5
+        | Command::Raise { .. }
+        | Command::QuotaAlarm { .. } => needs.push(Need::Own),
     }
 }
 

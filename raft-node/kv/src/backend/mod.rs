@@ -32,7 +32,7 @@ use rocksdb::{DB, Direction, IteratorMode, Range, ReadOptions};
 use smallvec::SmallVec;
 pub(super) use source::Source;
 pub(super) use staging::{Content, Staging, Validators};
-pub(super) use tag::{CLUSTER_ID_KEY, MEMBERS_KEY, STATE_KEY, Tag};
+pub(super) use tag::{CLUSTER_ID_KEY, MARKS_KEY, MEMBERS_KEY, STATE_KEY, Tag};
 pub(super) use values::Place;
 use view::Views;
 pub(super) use view::{Excerpt, Layers, View};

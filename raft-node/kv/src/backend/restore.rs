@@ -5,9 +5,9 @@ use std::sync::Arc;
 use raft_core::{GroupId, LogId, LogIndex, Membership, SnapshotMeta, Term};
 use rocksdb::{DB, WriteBatch};
 
-use super::{Backend, CLUSTER_ID_KEY, Content, STATE_KEY};
+use super::{Backend, CLUSTER_ID_KEY, Content, MARKS_KEY, STATE_KEY};
 use crate::base::error::KvError;
-use crate::base::identity::{HISTORY, RESTORED, SEPARATE_VALUES};
+use crate::base::identity::{HISTORY, MARKS, RESTORED, SEPARATE_VALUES};
 use crate::buffer::Buffer;
 use crate::db::layout::{META, PREFIX, applied_entry, group_key, write_options};
 use crate::db::open::{encode_identity, identity_key};
@@ -88,7 +88,7 @@ impl Backend {
         batch.put(RESTORED_KEY, encode_restored(space, meta));
         let failed = |e| self.database("switching to what was restored", e);
         let mut format = self.format()?.max(RESTORED);
-        for (key, needed) in [(STATE_KEY, HISTORY), (CLUSTER_ID_KEY, SEPARATE_VALUES)] {
+        for (key, needed) in [(STATE_KEY, HISTORY), (CLUSTER_ID_KEY, SEPARATE_VALUES), (MARKS_KEY, MARKS)] {
             if self.db.get_pinned([&group_key(space, META), key].concat()).map_err(failed)?.is_some() {
                 format = format.max(needed);
             }

@@ -24,6 +24,8 @@ pub(crate) const STATE_KEY: &[u8] = b"s";
 pub(crate) const CLUSTER_ID_KEY: &[u8] = b"c";
 /// The key of the records of members under [`Tag::Meta`].
 pub(crate) const MEMBERS_KEY: &[u8] = b"u";
+/// The key of the [marks](crate::commands::Marks) under [`Tag::Meta`]. A snapshot that has it needs format 5.
+pub(crate) const MARKS_KEY: &[u8] = b"x";
 
 impl Tag {
     /// In order. The sessions lie before the last.

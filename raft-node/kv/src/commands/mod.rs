@@ -11,6 +11,7 @@ mod changes;
 mod cost;
 mod key_set;
 mod leases;
+mod marks;
 mod members;
 mod range;
 pub mod request;
@@ -26,6 +27,7 @@ pub(crate) use cost::MAX_REPLY;
 pub use cost::{BRIEF_WORK, Cost, KEY_WORK, MAX_LEASE_BYTES, MAX_WORK, SEARCH_WORK, change_bytes};
 pub(crate) use key_set::{End, KeySet};
 pub(crate) use leases::{Expired, Leases};
+pub use marks::Marks;
 pub use members::{Member, MemberEdit, Members};
 pub(crate) use range::check_revision;
 pub use range::{Field, KeyRange, KeyValue, Range, RangeReply, Reading, Slice};
@@ -86,6 +88,15 @@ pub enum Command {
     SetClusterId { cluster_id: u64 },
     /// Changes the record of a member. Before format 4 it is [malformed](Failure::Malformed), as for older versions.
     Member { node: u64, edit: MemberEdit },
+    /// Switches to format 5, and changes no data. The commands below do that too. All of them need history in format 4,
+    /// and may be proposed only if every member knows them.
+    EnterFormat5,
+    /// If the store [awaits that](Marks::awaits_raise), goes on at this revision, and gives up all before.
+    Raise { revision: i64 },
+    /// Raises a node's automatic alarm for the quota. Unlike that of full disks, it does not limit deletes.
+    QuotaAlarm { node: u64 },
+    /// Gives up all history. If the current revision has replaced or deleted a record, an empty revision follows it first.
+    CompactAll,
 }
 
 /// A question to the store. Each variant names the type of its answer.
@@ -226,6 +237,8 @@ pub struct Progress {
     pub upgrade: Phase,
     /// `None`: it follows from the cluster's name.
     pub cluster_id: Option<u64>,
+    /// `None` before format 5.
+    pub marks: Option<Marks>,
     pub index: u64,
     pub term: u64,
     pub revision: i64,
@@ -239,6 +252,13 @@ pub struct Progress {
     pub has_alarm: bool,
     /// The store has seen the log from its beginning, and no write in it.
     pub is_untouched: bool,
+}
+
+impl Progress {
+    /// See [`Marks::awaits_raise`].
+    pub fn awaits_raise(&self) -> bool {
+        self.marks.is_some_and(|marks| marks.awaits_raise)
+    }
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -320,7 +340,7 @@ mod tests {
         let delete = Op::Delete { keys: KeyRange::prefix(b"k"), with_previous: false };
         let txn = Txn { compare: vec![compare], success: vec![delete], failure: vec![Op::Txn(Txn::default())] };
         let (member, urls) = (|edit| Command::Member { node: 1, edit }, || vec!["u".to_owned()]);
-        let commands: [(Command, &[u8]); 20] = [
+        let commands: [(Command, &[u8]); 24] = [
             (Command::Prepare, b"\x00"),
             (Command::Enable { is_new: true }, b"\x01\x01"),
             (Command::Put(put), b"\x02\x01k\x01v\x02\x01\x00\x00"),
@@ -350,6 +370,10 @@ mod tests {
                 b"\x0f\x01\x02\x01n\x01\x01u\x00",
             ),
             (member(MemberEdit::Promoted), b"\x0f\x01\x03"),
+            (Command::EnterFormat5, b"\x10"),
+            (Command::Raise { revision: 3 }, b"\x11\x06"),
+            (Command::QuotaAlarm { node: 1 }, b"\x12\x01"),
+            (Command::CompactAll, b"\x13"),
         ];
         for (command, expected) in commands {
             let bytes = encode(&command);
@@ -359,5 +383,6 @@ mod tests {
             assert!((0..bytes.len()).all(|cut| decode::<Command>(&bytes[..cut]).is_err()));
             assert!(decode::<Command>(&[&bytes[..], &[0]].concat()).is_err());
         }
+        assert_eq!(encode(&Marks { awaits_raise: true, quota_alarm: Some(7) }), b"\x40\x01\x01\x07"[..]);
     }
 }

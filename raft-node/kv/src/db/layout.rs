@@ -35,6 +35,12 @@
 //! space | 'v' | revision | number u32       the record that this change has put, with its value inside
 //! ```
 //!
+//! Format 5 adds one record, and the commands that version 0.4.0 does not know.
+//!
+//! ```text
+//! space | 'm' | 'x'                         a pending raise and the quota's alarm (`commands::Marks`). Marks the format.
+//! ```
+//!
 //! The *space* is the group's number, until the store is first restored from a snapshot. A restore fills another space.
 //! Then one batch switches to it: it has the applied index, and the value under 'r', which says which space counts and
 //! what it came from. Every other space is garbage.

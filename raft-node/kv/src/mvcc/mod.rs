@@ -8,6 +8,7 @@
 mod changes;
 mod cost;
 mod counts;
+mod format_5;
 mod layout;
 mod leases;
 mod long_read;
@@ -34,16 +35,19 @@ pub(super) use sweep::compacted_filter;
 use work::Work;
 
 use crate::backend::snapshot::Filter;
-use crate::backend::{Backend, CLUSTER_ID_KEY, MEMBERS_KEY, Reach, Record, STATE_KEY, Tag, Value};
+use crate::backend::{Backend, CLUSTER_ID_KEY, MARKS_KEY, MEMBERS_KEY, Reach, Record, STATE_KEY, Tag, Value};
 use crate::base::error::KvError;
 use crate::base::feed::{Batch, Detail};
 use crate::base::identity::{HISTORY, SEPARATE_VALUES};
 use crate::base::monitor::KvMonitor;
 use crate::commands::{
-    BRIEF_WORK, ChangeId, Command, Failure, Leases, MAX_LEASES, MAX_OPERATIONS, MAX_TOTAL, MAX_WORK, MIN_TTL,
+    BRIEF_WORK, ChangeId, Command, Failure, Leases, MAX_LEASES, MAX_OPERATIONS, MAX_TOTAL, MAX_WORK, MIN_TTL, Marks,
     MemberEdit, Members, Op, Phase, Progress, Put, Query, Response, State, change_bytes,
 };
 use crate::{Command as NativeCommand, MAX_KEY_BYTES, Refusal, Reply, commands};
+
+/// The first revision that no raise or bump may reach.
+pub(super) const TOO_HIGH: i64 = 1 << 61;
 
 /// What a store has in memory of its history. All else is in the [`Backend`] that the methods are given.
 #[derive(Debug)]
@@ -54,6 +58,8 @@ pub(super) struct Mvcc {
     /// 0: it follows from the cluster's name.
     cluster_id: u64,
     members: Members,
+    /// `None` before format 5.
+    marks: Option<Marks>,
     /// Holds the leases, which the program reads too, and is told the progress.
     monitor: KvMonitor,
     /// Changes in the revision that is being made.
@@ -82,6 +88,7 @@ struct Meta {
     /// There with format 4.
     cluster_id: Option<u64>,
     members: Members,
+    marks: Option<Marks>,
 }
 
 impl Meta {
@@ -96,6 +103,9 @@ impl Meta {
         }
         if key == MEMBERS_KEY {
             return commands::decode(value).map(|members| self.members = members).is_ok();
+        }
+        if key == MARKS_KEY {
+            return commands::decode(value).map(|marks| self.marks = Some(marks)).is_ok();
         }
         let loaded = commands::decode::<State>(value).ok().filter(|_| key == STATE_KEY);
         // Far from an overflow, and from the flags of a record.
@@ -145,6 +155,7 @@ impl Mvcc {
             upgrade: Phase::Off,
             cluster_id: 0,
             members: Members::new(),
+            marks: None,
             monitor,
             changes: 0,
             whole_from: 0,
@@ -174,7 +185,7 @@ impl Mvcc {
             }
             Ok(ControlFlow::Continue(()))
         })?;
-        let Meta { mut state, mut leases, cluster_id, members } = meta;
+        let Meta { mut state, mut leases, cluster_id, members, marks } = meta;
         load_lease_sizes(backend, &mut leases)?;
         std::mem::swap(&mut *self.monitor.leases(), &mut leases);
         let format = backend.format()?;
@@ -189,6 +200,7 @@ impl Mvcc {
             },
             cluster_id: cluster_id.unwrap_or(0),
             members,
+            marks,
             whole_from: state.compacted,
             counts: Counts::new(state.revision),
             written: self.written,
@@ -271,9 +283,15 @@ impl Mvcc {
         self.monitor.feed().wanted() == Some(Detail::WithPrevious)
     }
 
+    /// The nodes that have found, as leaders, that the disks are full or the quota is reached.
+    fn automatic_alarms(&self) -> impl Iterator<Item = u64> {
+        self.state.alarms.iter().filter(|(_, alarm)| **alarm == commands::Alarm::Automatic).map(|(node, _)| *node)
+    }
+
     /// Whether the leader has found that the disks are full.
     fn is_full(&self) -> bool {
-        self.state.alarms.values().any(|alarm| *alarm == commands::Alarm::Automatic)
+        let of_quota = self.marks.and_then(|marks| marks.quota_alarm);
+        self.automatic_alarms().any(|node| Some(node) != of_quota)
     }
 
     /// Takes note of a put, a delete or a compare-and-swap while history is off.
@@ -303,6 +321,7 @@ impl Mvcc {
             phase: state.phase,
             upgrade: self.upgrade,
             cluster_id: Some(self.cluster_id).filter(|id| *id != 0),
+            marks: self.marks,
             index: applied.index.0,
             term: applied.term.0,
             revision: state.revision,
@@ -362,11 +381,11 @@ impl Mvcc {
                 self.state.urls.retain(|_, url| !url.is_empty());
                 reply!(Ok(()));
             }
-            Ok(Command::Alarm { node, alarm }) => {
-                let alarms = &mut self.state.alarms;
-                let before = if let Some(alarm) = alarm { alarms.insert(node, alarm) } else { alarms.remove(&node) };
-                reply!(Ok(before.is_some()));
-            }
+            Ok(Command::Alarm { node, alarm }) => reply!(Ok(self.set_alarm(backend, node, alarm))),
+            Ok(Command::EnterFormat5) => reply!(self.enter_format_5(backend).map(drop)),
+            Ok(Command::Raise { revision }) => reply!(self.raise(backend, revision)),
+            Ok(Command::QuotaAlarm { node }) => reply!(self.raise_quota_alarm(backend, node)),
+            Ok(Command::CompactAll) => reply!(self.compact_all(backend)),
         }
         Ok(())
     }
@@ -496,7 +515,8 @@ impl Mvcc {
     }
 
     fn compact(&mut self, revision: i64) -> Result<(), Stop> {
-        let (is_full, state) = (self.is_full(), &mut self.state);
+        let lacks_space = self.automatic_alarms().next().is_some();
+        let state = &mut self.state;
         if revision <= state.compacted {
             return Err(Failure::Compacted.into());
         }
@@ -505,7 +525,7 @@ impl Mvcc {
         }
         state.compacted = revision;
         // The changes at the mark stay, and no put could follow. So an empty revision frees what the last delete has kept.
-        if is_full && revision == state.revision {
+        if lacks_space && revision == state.revision {
             (state.revision, state.compacted) = (revision + 1, revision + 1);
         }
         Ok(())
@@ -514,7 +534,7 @@ impl Mvcc {
     fn bump(&mut self, by: u32) -> Result<(), Stop> {
         // Two at least: a watch that has seen everything must be below the mark, too.
         let revision = self.state.revision + i64::from(by.max(2));
-        if revision >= 1 << 61 {
+        if revision >= TOO_HIGH {
             return Err(Failure::TooLarge.into());
         }
         (self.state.revision, self.whole_from) = (revision, revision);

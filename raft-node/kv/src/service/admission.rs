@@ -192,6 +192,10 @@ impl Rules {
             | Command::Alarm { .. }
             | Command::Upgrade { .. }
             | Command::Member { .. }
+            | Command::EnterFormat5
+            | Command::Raise { .. }
+            | Command::QuotaAlarm { .. }
+            | Command::CompactAll
             | Command::SetClusterId { .. } => Err(Response::BadRequest("only nodes propose this command".to_owned())),
             Command::Prepare | Command::PrepareUpgrade | Command::Bump { .. } => {
                 let request = Request::Write { group: GroupId::FIRST, command: commands::encode(command) };

@@ -79,7 +79,10 @@ async fn script(sim: Sim, stores: Stores, seed: u64) -> Result<Counts, Failure> 
             };
             // Later the store switches to format 4, unless the trouble loses these commands.
             let upgrade = (16..20).contains(&round).then_some(commands::Command::Upgrade { cluster_id: 1 });
-            for command in upgrade.iter().chain([&command]) {
+            // Then come the commands of format 5.
+            let newest = [commands::Command::QuotaAlarm { node: 1 }, commands::Command::CompactAll];
+            let newest = newest.iter().filter(|_| round >= 20);
+            for command in upgrade.iter().chain([&command]).chain(newest) {
                 sim.with(|cluster| (0..SERVERS).for_each(|i| _ = cluster.propose(i, &commands::encode(command))));
             }
         }

@@ -6,15 +6,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, Write};
 
-use super::convert::TOO_HIGH;
 use super::users::AUTH_KEY;
 use crate::auth::Auth;
 use crate::backend::snapshot::{add_end, add_item};
-use crate::backend::{CLUSTER_ID_KEY, Record, STATE_KEY, Value};
+use crate::backend::{CLUSTER_ID_KEY, MARKS_KEY, Record, STATE_KEY, Value};
 use crate::commands;
-use crate::commands::{ChangeId, KeyValue, MAX_TTL, MIN_TTL, Phase, State};
+use crate::commands::{ChangeId, KeyValue, MAX_TTL, MIN_TTL, Marks, Phase, State};
 use crate::db::layout::{BY_KEY, CHANGE, DATA, LEASED, META, VALUE};
-use crate::mvcc::{Undo, by_key, encode_lease};
+use crate::mvcc::{TOO_HIGH, Undo, by_key, encode_lease};
 
 /// The highest revision that a state may have.
 pub const MAX_REVISION: i64 = TOO_HIGH - 1;
@@ -55,6 +54,8 @@ pub struct Rest {
     pub leases: BTreeMap<i64, i64>,
     pub auth: Auth,
     pub cluster_id: u64,
+    /// See [`Marks::awaits_raise`]. Such a state has format 5.
+    pub awaits_raise: bool,
 }
 
 impl Index {
@@ -124,7 +125,7 @@ impl Index {
 
 impl Rest {
     fn to_meta(&self) -> BTreeMap<Vec<u8>, Vec<u8>> {
-        let Rest { revision, ref leases, ref auth, cluster_id } = *self;
+        let Rest { revision, ref leases, ref auth, cluster_id, awaits_raise } = *self;
         let compacted = if revision > 1 { revision } else { -1 };
         let state = State { phase: Phase::On, revision, compacted, ..State::default() };
         let mut meta: BTreeMap<_, _> =
@@ -132,6 +133,9 @@ impl Rest {
         meta.insert(STATE_KEY.into(), commands::encode(&state).into());
         meta.insert(CLUSTER_ID_KEY.into(), cluster_id.to_be_bytes().into());
         meta.extend(auth.is_used().then(|| (AUTH_KEY.into(), auth.encode().into())));
+        if awaits_raise {
+            meta.insert(MARKS_KEY.into(), commands::encode(&Marks { awaits_raise, ..Marks::default() }).into());
+        }
         meta
     }
 }

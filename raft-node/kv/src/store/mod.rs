@@ -124,6 +124,9 @@ impl KvStore {
         if self.mvcc.is_on() {
             let state = convert::raised(self.mvcc.state().clone(), raise)?;
             self.backend.set_tagged(Tag::Meta, STATE_KEY, Some(commands::encode(&state).into()));
+            if raise != Raise::Keep {
+                self.mvcc.note_raised(&mut self.backend);
+            }
             self.backend.begin_flush(self.applied, Vec::new());
             self.backend.finish_flush()?;
         }

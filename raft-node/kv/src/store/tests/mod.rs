@@ -1,5 +1,6 @@
 mod backpressure;
 mod counts;
+mod format_5;
 mod large_values;
 mod long_reads;
 mod revisions;
