@@ -23,6 +23,8 @@ pub enum UsedUp {
     Wait,
     /// There is no space, for this reason.
     Refuse(String),
+    /// The disks have space, but the state has reached its quota. With the reason, likewise.
+    AtQuota(String),
 }
 
 /// A limit that the settings put on the size of the state, and that size, in bytes.

@@ -1,10 +1,12 @@
 //! Lists in pages, and what keeps history from filling the disk.
 
+use raft_node_etcd_proto::etcdserverpb::request_op::Request as Op;
 use raft_node_etcd_proto::etcdserverpb::{AlarmRequest, CompactionRequest, DeleteRangeRequest, RangeRequest};
+use raft_node_etcd_proto::etcdserverpb::{RequestOp, TxnRequest};
 use tonic::Code;
 
-use crate::client::one;
-use crate::cluster::{Nodes, eventually};
+use crate::client::{one, put};
+use crate::cluster::{Nodes, STEADY, eventually};
 use crate::space::on_a_small_disk;
 
 #[tokio::test]
@@ -62,6 +64,34 @@ async fn a_quota_raises_the_alarm_until_history_is_compacted() {
     assert!(status.errors.iter().any(|error| error.contains("quota of 8") && error.contains("history compact")));
     api.kv().compact(CompactionRequest { revision, physical: false }).await.unwrap();
     eventually("puts return", async || api.put("key", value.clone()).await.ok()).await;
+}
+
+#[tokio::test]
+async fn a_quota_refuses_no_delete_also_while_a_member_is_down() {
+    let mut nodes = Nodes::start_with(3, &format!("{STEADY}\n[storage]\nquota_bytes = \"16MiB\"")).await;
+    let api = nodes.api(1);
+    for id in 1..=3 {
+        let has_format_5 = async || nodes.cluster.log(id).ok()?.contains("the store has format 5").then_some(());
+        eventually("the store switches", has_format_5).await;
+    }
+    nodes.cluster.kill(3).unwrap();
+    // A key counts three times towards the limit of a delete, which is 16 MiB on full disks. So 1500 of these exceed it.
+    let long_key = |number: u32| RequestOp { request: Some(Op::RequestPut(put(&format!("{number:04000}"), ""))) };
+    for batch in 0..15 {
+        let txn =
+            TxnRequest { success: (100 * batch..100 * (batch + 1)).map(long_key).collect(), ..Default::default() };
+        eventually("the keys are put", async || api.kv().txn(txn.clone()).await.ok()).await;
+    }
+    let mut value = vec![0; 500_000];
+    rand::fill(&mut value[..]);
+    let has_alarm = async || {
+        // It is refused in the end.
+        let _ = api.put("filler", value.clone()).await;
+        api.maintenance().alarm(AlarmRequest::default()).await.ok()?.into_inner().alarms.pop()
+    };
+    eventually("the alarm is raised", has_alarm).await;
+    let long_keys = DeleteRangeRequest { key: "0".into(), range_end: "1".into(), prev_kv: false };
+    assert_eq!(api.kv().delete_range(long_keys).await.unwrap().into_inner().deleted, 1500);
 }
 
 #[tokio::test]

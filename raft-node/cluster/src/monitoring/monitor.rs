@@ -143,7 +143,8 @@ impl Monitor {
         let over_quota = quota.filter(|quota| quota.left() == 0).map(|quota| {
             format!("the store of node {} has reached its quota of {}; {}", status.id, size(quota.limit), quota.advice)
         });
-        application.limit_writes(for_writes, over_quota.clone().map_or(when_used_up, UsedUp::Refuse));
+        let only_over_quota = over_quota.clone().filter(|_| !is_cluster_full);
+        application.limit_writes(for_writes, only_over_quota.map_or(when_used_up, UsedUp::AtQuota));
         // Only the leader's quota refuses anything.
         let no_room = no_room.or(over_quota.filter(|_| status.leader == Some(status.id)));
         findings.last.lock().space_left = Some(quota.map_or(room, |quota| quota.left().min(room)));

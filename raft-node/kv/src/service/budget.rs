@@ -33,7 +33,11 @@ impl Budget {
         *self.when_used_up.borrow() != UsedUp::Wait
     }
 
-    /// Changes when [`is_full`](Self::is_full) does.
+    pub(super) fn when_used_up(&self) -> UsedUp {
+        self.when_used_up.borrow().clone()
+    }
+
+    /// Changes when [`when_used_up`](Self::when_used_up) does.
     pub(super) fn watch(&self) -> watch::Receiver<UsedUp> {
         self.when_used_up.subscribe()
     }
@@ -46,7 +50,7 @@ impl Budget {
         }
         Err(match &*self.when_used_up.borrow() {
             UsedUp::Wait => BUSY,
-            UsedUp::Refuse(why) => Response::Refused { later: true, why: why.clone() },
+            UsedUp::Refuse(why) | UsedUp::AtQuota(why) => Response::Refused { later: true, why: why.clone() },
         })
     }
 }

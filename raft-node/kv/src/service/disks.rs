@@ -1,8 +1,10 @@
 //! Measures this node's disk for the monitor, and takes the monitor's verdict on the disks of the cluster.
 //!
 //! The one measurement serves the [budget](super::budget) of puts and, with history, the [space](super::space) for what
-//! is replaced or deleted. For the latter the members exchange [reports](Report).
+//! is replaced or deleted. For the latter the members exchange [reports](Report). Each ends with the newest
+//! format that its node knows.
 
+use std::collections::BTreeMap;
 use std::io;
 use std::path::Path;
 use std::sync::atomic::Ordering::Relaxed;
@@ -17,6 +19,7 @@ use super::KvService;
 use super::budget::COPIES;
 use super::space::{FreeSpace, Report};
 use crate::KvStore;
+use crate::base::identity::{FORMAT, SEPARATE_VALUES};
 use crate::commands::{Phase, Progress};
 
 const TOPIC: u8 = b'h';
@@ -29,7 +32,23 @@ fn decode(report: Option<&Bytes>) -> Option<Report> {
     postcard::take_from_bytes(report?).ok().map(|(report, _)| report)
 }
 
+fn encode(report: Report) -> Bytes {
+    // Numbers can always be encoded.
+    postcard::to_vec(&(report, FORMAT)).unwrap_or_default().into()
+}
+
+/// The newest format that the sender of a report knows. Version 0.4.0 does not say.
+fn newest_format(report: &[u8]) -> u32 {
+    postcard::take_from_bytes::<(Report, u32)>(report).map_or(SEPARATE_VALUES, |((_, format), _)| format)
+}
+
 impl KvService {
+    /// The newest format of each peer that has reported on its present connection.
+    pub(super) fn reported_formats(&self) -> BTreeMap<NodeId, u32> {
+        let reports = self.raft().reports().map_or_default(|reports| reports.on_topic(TOPIC).received());
+        reports.into_iter().filter_map(|(id, report)| Some((id, newest_format(&report?)))).collect()
+    }
+
     /// Returns the disk, and the free bytes that the store needs there.
     pub fn measure_disk(&self, data_dir: &Path, status: &Status) -> io::Result<(Disk, u64)> {
         // Before the disk: a buffer that is written out meanwhile counts twice, and not never.
@@ -115,8 +134,7 @@ impl KvService {
     }
 
     fn update_space(&self, before: Progress, disk: FreeSpace, status: &Status) {
-        // Numbers can always be encoded.
-        let own = postcard::to_vec(&Report { applied: before.index, disk }).unwrap_or_default().into();
+        let own = encode(Report { applied: before.index, disk });
         let connected = self.raft().reports().map_or_default(|reports| reports.on_topic(TOPIC).exchange(&own));
         let report_of = |id: &NodeId| decode(connected.get(id)?.as_ref());
         let voters = status.membership.voters();
@@ -125,5 +143,20 @@ impl KvService {
         let expendable = present.saturating_sub(voters.len() / 2 + 1);
         let is_short = self.budget.is_full() || self.store().is_short_of_space();
         self.leader.space.update(before, disk, &others, expendable, is_short);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_report_is_that_of_version_0_4_0_and_then_the_format() {
+        let report = Report { applied: 1, disk: FreeSpace { free: 3, spare: 2, is_flushed: true } };
+        let older = Bytes::from_static(&[1, 3, 2, 1]);
+        assert!(encode(report).starts_with(&older));
+        for (bytes, format) in [(older, SEPARATE_VALUES), (encode(report), FORMAT)] {
+            assert_eq!((decode(Some(&bytes)), newest_format(&bytes)), (Some(report), format));
+        }
     }
 }

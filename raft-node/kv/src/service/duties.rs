@@ -9,9 +9,9 @@ use tokio::time::{Instant, sleep};
 use super::leading::{INTERVAL, Setback, SetbackLog, leading, propose};
 use super::leases::{self, Expiry};
 use super::members::{self, Announcement};
-use super::{Done, KvService, switch, until_answered};
+use super::{Done, KvService, alarm, format_5, switch, until_answered};
 use crate::KvStore;
-use crate::commands::{Alarm, Command, Phase, Progress, State, request};
+use crate::commands::{Command, Phase, Progress, State, request};
 
 /// When revisions beyond a number are compacted for the first time, and from then on how often, as in etcd.
 const FIRST_COMPACTION: Duration = Duration::from_secs(5);
@@ -62,6 +62,7 @@ impl Duties {
         let catch_up = async { drop(until_answered(|| service.state()).await) };
         tokio::join!(
             catch_up,
+            format_5::enter_for_quota(service),
             expire(service),
             sweep(service),
             count_blocks(service),
@@ -82,7 +83,7 @@ impl Duties {
             let mut is_done = false;
             if let Ok(Done { value: state, .. }) = service.peek(None, request::State).await {
                 let url = self.publish_url(service, &state).await;
-                let alarm = update_alarm(service, &state).await;
+                let alarm = alarm::update(service, &state).await;
                 is_done = url.is_ok() && alarm.is_ok();
                 url_log.note(url, "this node's URL is not listed yet");
                 alarm_log.note(alarm, "the alarm for lack of space is not up to date");
@@ -132,21 +133,6 @@ impl Duties {
             sleep(COMPACT_EVERY).await;
         }
     }
-}
-
-/// On the leader, raises the alarm when the disks are full, and clears an automatic alarm when they no longer are.
-async fn update_alarm(service: &KvService, state: &State) -> Result<(), Setback> {
-    let is_full = service.budget.is_full();
-    if (is_full || !state.alarms.is_empty()) && leading(service).is_some() {
-        let stale = state.alarms.iter().find(|(_, alarm)| **alarm == Alarm::Automatic && !is_full);
-        if let Some((&node, _)) = stale {
-            propose(service, &Command::Alarm { node, alarm: None }).await?;
-        } else if state.alarms.is_empty() {
-            let node = service.raft().id().0;
-            propose(service, &Command::Alarm { node, alarm: Some(Alarm::Automatic) }).await?;
-        }
-    }
-    Ok(())
 }
 
 async fn compact(service: &KvService, revision: i64) {

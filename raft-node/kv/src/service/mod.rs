@@ -4,12 +4,14 @@
 //! It serves the program, uses only the node's public handle, and is no part of the library's interface.
 
 mod admission;
+mod alarm;
 mod auth;
 mod budget;
 mod changes;
 mod decoded;
 mod disks;
 mod duties;
+mod format_5;
 mod key_count;
 mod leader;
 mod leading;
