@@ -7,7 +7,7 @@ use clap::{Args, Subcommand};
 use raft_node::Consistency;
 use raft_node::client::{self, Client};
 use raft_node_kv::commands::{
-    Command, MAX_OPERATIONS, Phase, Query, Request, Response, State, encode, is_marked, request,
+    Command, Failure, MAX_OPERATIONS, Phase, Query, Request, Response, State, encode, is_marked, request,
 };
 use serde::de::DeserializeOwned;
 use serde_json::json;
@@ -38,7 +38,7 @@ pub(super) enum HistoryCommand {
 
 #[derive(Debug, Args)]
 pub(super) struct CompactArgs {
-    /// The oldest revision that stays [default: the current one]
+    /// The oldest revision that stays [default: no history stays]
     #[arg(value_parser = clap::value_parser!(i64).range(1..))]
     revision: Option<i64>,
     #[command(flatten)]
@@ -74,11 +74,9 @@ pub(super) fn run(command: &HistoryCommand) -> Result<Done> {
             HistoryCommand::Status(_) => {}
             HistoryCommand::Enable(_) => enable(&client).await?,
             HistoryCommand::Compact(args) => {
-                let revision =
-                    if let Some(revision) = args.revision { revision } else { state(&client).await?.revision };
-                write(&client, request::Compact { revision }).await?;
+                let hint = compact(&client, args.revision).await?;
                 if !args.client.json {
-                    output::hint(&format!("gave up the revisions before {revision}; the nodes free their space now"));
+                    output::hint(&hint);
                 }
             }
             HistoryCommand::Bump(args) => write(&client, request::Bump { by: args.by }).await?.1,
@@ -96,6 +94,36 @@ pub(super) fn run(command: &HistoryCommand) -> Result<Done> {
         output::line(command.client(), &document, &text)?;
         Ok(Done::Ok)
     })
+}
+
+/// Returns what the user is told.
+async fn compact(client: &Client, oldest: Option<i64>) -> Result<String> {
+    const FREED: &str = "the nodes free their space now";
+    if let Some(revision) = oldest {
+        compact_before(client, revision).await?;
+        return Ok(format!("gave up the revisions before {revision}; {FREED}"));
+    }
+    match write(client, request::CompactAll).await {
+        Ok(_) => Ok(format!("gave up all history; {FREED}")),
+        // Not every member is known to apply that command. Any other cause refuses the older command, too.
+        Err(error) if matches!(error.downcast_ref(), Some(client::Error::BadRequest(_))) => {
+            let revision = state(client).await?.revision;
+            compact_before(client, revision).await?;
+            Ok(format!(
+                "gave up the revisions before {revision}; {FREED}. To free what the last write has replaced or deleted, \
+                 repeat this when all members are running and upgraded"
+            ))
+        }
+        Err(error) => Err(error),
+    }
+}
+
+/// Succeeds also if these revisions are gone already.
+async fn compact_before(client: &Client, revision: i64) -> Result<()> {
+    match write(client, request::Compact { revision }).await {
+        Err(error) if error.downcast_ref() == Some(&Failure::Compacted) => Ok(()),
+        outcome => outcome.map(drop),
+    }
 }
 
 async fn enable(client: &Client) -> Result<()> {

@@ -111,6 +111,24 @@ async fn both_ports_show_the_same_keys_and_changes() {
 }
 
 #[tokio::test]
+async fn a_compaction_passes_the_last_delete_once_all_members_run_and_can_be_repeated() {
+    let mut nodes = Nodes::start_with(3, STEADY).await;
+    nodes.cluster.kill(3).unwrap();
+    native(&nodes, "put key value");
+    native(&nodes, "delete key");
+    let compact =
+        |nodes: &Nodes, words: &str| native(nodes, &format!("history compact {words}"))["oldest_revision"].take();
+    let deleted_at = native(&nodes, "history status")["revision"].as_i64().unwrap();
+    for words in ["", "", "2"] {
+        assert_eq!(compact(&nodes, words), deleted_at, "node 3 might come back with an older version");
+    }
+    nodes.serve(3, STEADY);
+    eventually("the mark passes the delete", async || (compact(&nodes, "") == deleted_at + 1).then_some(())).await;
+    assert_eq!(compact(&nodes, ""), deleted_at + 1);
+    nodes.folder.says("verify --timeout 60s", 0, "");
+}
+
+#[tokio::test]
 async fn a_key_with_a_time_to_live_goes_by_itself() {
     let nodes = Nodes::start(1).await;
     let api = nodes.api(1);

@@ -45,6 +45,7 @@ macro_rules! request {
 
 request!(Command::Prepare => ());
 request!(Command::Compact { revision: i64 } => ());
+request!(Command::CompactAll => ());
 request!(Command::Bump { by: u32 } => ());
 request!(Command::Grant { lease: i64, ttl: i64 } => i64);
 request!(Command::Revoke { lease: i64 } => ());

@@ -8,6 +8,7 @@ use raft_net::ClientConnection;
 use raft_node_api::kv::Refusal;
 use raft_node_api::protocol::{Request, Response};
 use raft_node_cluster::node::{FutureResponse, GroupService};
+use raft_node_runtime::RequestError;
 use raft_node_runtime::request_log::Summary;
 
 use super::decoded::Decoded;
@@ -108,6 +109,9 @@ impl KvService {
         if let Some(decoded) = decoded.as_ref().filter(|_| is_client) {
             self.rules.check(name, decoded)?;
         }
+        if matches!(decoded, Some(Decoded::History(Command::CompactAll))) && !self.may_use_format_5() {
+            return Err(self.refusal_of_format_5());
+        }
         let stores_a_value = decoded.as_ref().is_some_and(Decoded::stores_a_value);
         let Progress { phase, has_alarm, .. } = self.progress();
         // On full disks, the budget tells the cause.
@@ -139,6 +143,15 @@ impl KvService {
             return Err(users::STARTING);
         }
         Ok(Some(Caller::Certificate(name.to_owned())))
+    }
+
+    /// To a client this looks like the refusal by a node that does not know the command.
+    fn refusal_of_format_5(&self) -> Response {
+        if self.leads() {
+            Response::BadRequest("this command needs history, and all members connected and upgraded".to_owned())
+        } else {
+            self.leader.failed(&RequestError::NotLeader { hint: *self.leaders.borrow() })
+        }
     }
 
     fn admit_query(&self, query: &[u8]) -> Result<(), Response> {
@@ -195,7 +208,6 @@ impl Rules {
             | Command::EnterFormat5
             | Command::Raise { .. }
             | Command::QuotaAlarm { .. }
-            | Command::CompactAll
             | Command::SetClusterId { .. } => Err(Response::BadRequest("only nodes propose this command".to_owned())),
             Command::Prepare | Command::PrepareUpgrade | Command::Bump { .. } => {
                 let request = Request::Write { group: GroupId::FIRST, command: commands::encode(command) };
@@ -208,7 +220,11 @@ impl Rules {
                 }
                 _ => Ok(()),
             },
-            Command::Compact { .. } | Command::Grant { .. } | Command::Revoke { .. } | Command::Renew { .. } => Ok(()),
+            Command::Compact { .. }
+            | Command::CompactAll
+            | Command::Grant { .. }
+            | Command::Revoke { .. }
+            | Command::Renew { .. } => Ok(()),
         }
     }
 }

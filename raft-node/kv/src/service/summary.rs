@@ -32,7 +32,7 @@ fn method_of_command(command: &[u8]) -> Option<&'static str> {
         Decoded::Native(kv::Command::Cas { .. }) => "Cas",
         Decoded::Native(_) => "Session",
         Decoded::History(Command::Txn(_)) => "Txn",
-        Decoded::History(Command::Compact { .. }) => "Compact",
+        Decoded::History(Command::Compact { .. } | Command::CompactAll) => "Compact",
         Decoded::History(Command::Grant { .. } | Command::Revoke { .. } | Command::Renew { .. }) => "Lease",
         Decoded::History(_) => "History",
     })
