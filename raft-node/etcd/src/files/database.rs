@@ -119,6 +119,11 @@ impl<R: Read + Seek> Database<R> {
         Ok(())
     }
 
+    /// Leaves the raise to the first leader, so that all members make the same state of this database.
+    pub fn raise_later(&mut self) {
+        self.rest.awaits_raise = true;
+    }
+
     /// Writes what [`KvStore`](raft_node_kv::KvStore) restores.
     pub fn write_state(mut self, cluster_id: u64, out: &mut dyn Write) -> io::Result<()> {
         self.rest.cluster_id = cluster_id;

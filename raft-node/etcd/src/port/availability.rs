@@ -41,6 +41,8 @@ const STORE_HANGS_AFTER: Duration = Duration::from_secs(10);
 pub(crate) enum Unavailable {
     #[error("the node is starting")]
     Starting,
+    #[error("the data are restored, and no leader has raised their revision yet")]
+    Restored,
     #[error("the node is no member of the cluster: it was removed, or waits to be added")]
     NoMember,
     #[error("the node is being repaired")]
@@ -68,6 +70,7 @@ pub(crate) async fn follow(node: Arc<Node>, verdict: watch::Sender<Option<Unavai
         let own = Own {
             is_barred: is_barred(&raft.standing().borrow()),
             is_in_repair: node.repair.as_ref().is_some_and(Repair::is_running),
+            awaits_raise: node.kv_service.progress().awaits_raise(),
             gets_snapshot: !raft.metrics().snapshots.snapshot().incoming.is_empty(),
             status,
         };
@@ -136,11 +139,14 @@ async fn ask_others(kv_service: &KvService) -> Vec<Peer> {
 
 /// What this node knows of itself.
 #[derive(Debug)]
+#[expect(clippy::struct_excessive_bools, reason = "independent facts")]
 struct Own {
     status: Status,
     /// See [`Standing::barred`](raft_node_runtime::Standing::barred).
     is_barred: bool,
     is_in_repair: bool,
+    /// See [`Marks::awaits_raise`](raft_node_kv::commands::Marks::awaits_raise).
+    awaits_raise: bool,
     gets_snapshot: bool,
 }
 
@@ -225,6 +231,8 @@ impl Availability {
             Some(Unavailable::Repair)
         } else if self.is_joining || self.is_removed {
             Some(Unavailable::NoMember)
+        } else if own.awaits_raise {
+            Some(Unavailable::Restored)
         } else {
             self.catch_up_to.map(|_| Unavailable::Stalled)
         }

@@ -230,7 +230,7 @@ impl Listener {
             let current = *verdict.borrow_and_update();
             let changed = match current {
                 None => self.open(&mut verdict).await,
-                Some(Unavailable::Starting) => verdict.changed().await,
+                Some(Unavailable::Starting | Unavailable::Restored) => verdict.changed().await,
                 Some(why) => {
                     tracing::warn!("the etcd port is closed, so that its clients turn to other nodes: {why}");
                     verdict.changed().await

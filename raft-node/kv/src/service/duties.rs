@@ -9,7 +9,7 @@ use tokio::time::{Instant, sleep};
 use super::leading::{INTERVAL, Setback, SetbackLog, leading, propose};
 use super::leases::{self, Expiry};
 use super::members::{self, Announcement};
-use super::{Done, KvService, alarm, format_5, switch, until_answered};
+use super::{Done, KvService, alarm, format_5, raise, switch, until_answered};
 use crate::KvStore;
 use crate::commands::{Command, Phase, Progress, State, request};
 
@@ -58,6 +58,7 @@ impl Duties {
         if service.progress.clone().wait_for(|progress| progress.phase == Phase::On).await.is_err() {
             return;
         }
+        raise::run(service).await;
         // From then on the node answers stale reads, also without a majority.
         let catch_up = async { drop(until_answered(|| service.state()).await) };
         tokio::join!(

@@ -18,6 +18,7 @@ mod leading;
 mod leases;
 mod members;
 pub mod queue;
+mod raise;
 mod reads;
 mod space;
 mod summary;

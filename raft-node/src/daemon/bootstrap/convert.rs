@@ -18,7 +18,6 @@ use raft_node::config::flags::is_same_address;
 use raft_node_cluster::repair::Repair;
 use raft_node_etcd::files::{DATABASE, Database, Directory, FOLDER, SNAP, V2Keys, WAL};
 use raft_node_etcd::url::{address_of, has_https};
-use raft_node_runtime::Raise;
 
 use super::data_dir::{is_mount_point, made_by_conversion, sync};
 use super::identity::{DEFAULT_ADDRESS, Identity};
@@ -130,13 +129,15 @@ pub(super) fn convert(mut config: NodeConfig, drop_in: &DropIn, progress: &impl 
     let Founders { address, others, schemes } = founders(&found, drop_in).with_context(unusable)?;
     let cluster_id = found.cluster_id;
     tracing::info!(dir = %dir.display(), "converting etcd's data");
-    // The other members may have given out later revisions. `etcdutl` has a flag of its own for its directories.
-    let leaves_peers = drop_in.forces_new_cluster && !found.is_fresh && !found.other_urls.is_empty();
+    // Clients may know later revisions: those after the backup, or those of the other members.
+    let is_restore = found.is_fresh || drop_in.forces_new_cluster;
     let (mut database, _lock) = progress.while_reading(|| found.read()).with_context(unusable)?;
-    if leaves_peers {
-        database.raise(Raise::as_of_now()).with_context(unusable)?;
+    if is_restore {
+        database.raise_later();
     }
-    let identity = Identity::of_founder(&address, &others, &format!("data {cluster_id} {}", database.checksum()));
+    // Version 0.4.0 has called restored data `data`, too, and never raises them. Its members must get another cluster.
+    let origin = format!("{} {cluster_id} {}", if is_restore { "restored" } else { "data" }, database.checksum());
+    let identity = Identity::of_founder(&address, &others, &origin);
     let (keys, revision) = (database.keys(), database.revision());
     identity.apply(&mut config);
 

@@ -8,9 +8,11 @@ use std::process::Command;
 use raft_core::sim::schedule::Dice;
 use raft_node_etcd_proto::etcdserverpb::alarm_request::AlarmAction;
 use raft_node_etcd_proto::etcdserverpb::{
-    AlarmRequest, AlarmType, CompactionRequest, DeleteRangeRequest, LeaseRevokeRequest, PutRequest,
+    AlarmRequest, AlarmType, CompactionRequest, DeleteRangeRequest, LeaseRevokeRequest, PutRequest, StatusRequest,
 };
+use raft_node_runtime::Raise;
 use serde_json::{Value, json};
+use tokio::net::TcpStream;
 use xtask_cluster::leashed;
 
 use super::{Member, etcdutl, initial, members, restore, terminate};
@@ -285,7 +287,7 @@ async fn keys_of_v2_in_the_log_or_in_a_snapshot_are_left_out_only_on_request() {
 }
 
 #[tokio::test]
-async fn a_raised_revision_is_kept_and_data_that_etcd_calls_corrupt_are_refused() {
+async fn a_bumped_revision_is_raised_further_and_data_that_etcd_calls_corrupt_are_refused() {
     let (folder, [old, member]) = (Folder::new(), members());
     let etcd = old.serve_etcd(&folder, "").await;
     old.put("a").await;
@@ -295,10 +297,47 @@ async fn a_raised_revision_is_kept_and_data_that_etcd_calls_corrupt_are_refused(
     terminate(etcd).await;
     old.refuses(&folder, "", "the alarm CORRUPT").await;
 
-    restore(&folder, "old.db --bump-revision 1000 --mark-compacted", &member, &[&member, &old]);
+    let beyond_the_clock = 1_i64 << 50;
+    restore(&folder, &format!("old.db --bump-revision {beyond_the_clock} --mark-compacted"), &member, &[&member, &old]);
     let _ours = member.serve(&folder, "--force-new-cluster").await;
     assert!(member.has("a").await);
-    assert_eq!(member.api().put("b", "").await.unwrap(), 1003);
+    assert!(member.api().put("b", "").await.unwrap() > beyond_the_clock + 1_000_000_000);
+}
+
+#[tokio::test]
+async fn restored_members_serve_only_after_one_raise_that_all_share() {
+    let (folder, [old, one, two, three]) = (Folder::new(), members());
+    let restored = [&one, &two, &three];
+    let etcd = old.serve_etcd(&folder, "").await;
+    old.put("kept").await;
+    old.ctl(&folder, "snapshot save old.db").await;
+    terminate(etcd).await;
+    let by_the_clock = Raise::as_of_now().revision(2);
+    for member in restored {
+        restore(&folder, "old.db", member, &restored);
+    }
+    // Without a quorum nothing is raised, and a crash does not lose the mark.
+    for _ in 0..2 {
+        let alone = one.start(&folder, "");
+        alone.prints("once a leader has raised the revision").await;
+        assert!(TcpStream::connect(one.client).await.is_err());
+        drop(alone);
+    }
+
+    let running = restored.map(|member| member.start(&folder, ""));
+    let mut revisions = Vec::new();
+    for member in restored {
+        let status = async || member.api().maintenance().status(StatusRequest {}).await.ok();
+        revisions.push(eventually("the member answers", status).await.into_inner().header.unwrap().revision);
+    }
+    let raised = revisions[0];
+    assert!(raised >= by_the_clock && revisions == [raised; 3], "{revisions:?}");
+    assert_eq!(two.api().ready().await.get("kept").await.unwrap().mod_revision, 2);
+    assert_eq!(two.api().watch(watch_all(3)).await.next().await.compact_revision, raised);
+
+    drop(running);
+    let _running = restored.map(|member| member.start(&folder, ""));
+    assert_eq!(three.api().ready().await.contents().await.0, raised);
 }
 
 /// Makes a data directory as `etcdctl snapshot restore` of etcd 3.4 does: only the log and the file `*.snap` have the

@@ -16,7 +16,7 @@ impl Scene {
         let mut status = core.unwrap().status();
         status.leader = Some(NodeId(2));
         status.membership_index = LogIndex(5);
-        let own = Own { status, is_barred: false, is_in_repair: false, gets_snapshot: false };
+        let own = Own { status, is_barred: false, is_in_repair: false, awaits_raise: false, gets_snapshot: false };
         let mut scene = Scene { own, availability: Availability::default(), now: Instant::now() };
         scene.has(10, 10);
         scene
@@ -124,4 +124,13 @@ fn an_initial_voter_that_has_lost_its_disk_is_no_member() {
     assert_eq!(scene.after(0, |_| peer(0, 0)), None);
     scene.own.is_barred = true;
     assert_eq!(scene.after(0, |_| peer(0, 0)), Some(Unavailable::NoMember));
+}
+
+#[test]
+fn restored_data_are_not_served_before_their_revision_is_raised() {
+    let mut scene = Scene::new();
+    scene.own.awaits_raise = true;
+    assert_eq!(scene.after(20, |_| peer(10, 10)), Some(Unavailable::Restored));
+    scene.own.awaits_raise = false;
+    assert_eq!(scene.after(0, |_| peer(10, 10)), None);
 }
