@@ -338,6 +338,7 @@ impl Raft {
         progress.contact.answered(now);
         progress.acked(match_index, now, patience, max_appends);
         self.advance_commit();
+        self.note_catch_up(from);
         true
     }
 

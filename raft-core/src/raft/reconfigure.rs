@@ -4,8 +4,10 @@
 //! configuration, is the newest, every decision needs a majority of the old voters and one of the new; once it is committed, the leader, whoever
 //! that is by then, appends the new configuration alone. So there is no moment at which the old and the new voters could decide without each other.
 
+use std::time::Duration;
+
 use crate::raft::Raft;
-use crate::state::{Followers, Leader, Progress, RoleState};
+use crate::state::{Behind, Committed, Followers, Leader, Progress, RoleState, SHORT_ROUND_TIMEOUTS};
 use crate::types::{
     ChangeError, Entries, EntryKind, Event, Instant, LogId, LogIndex, Membership, MembershipChange, NodeId,
     StepDownReason, Term, WakeReason,
@@ -63,7 +65,7 @@ impl Raft {
         Ok(self.log.last_id())
     }
 
-    /// Checks that new voters have nearly all of the log, and that a majority of the future voters is reachable:
+    /// Checks that new voters have caught up, and that a majority of the future voters is reachable:
     /// otherwise the cluster could come to a halt.
     fn check_new_voters(&self, leader: &Leader, next: &Membership) -> Result<(), ChangeError> {
         let own = self.config.id;
@@ -71,27 +73,54 @@ impl Raft {
         let member = |id: &NodeId| leader.progress.get(*id).filter(|progress| progress.leaves_at.is_none());
         let timeout = self.config.election_timeout;
         let heard = |id: &NodeId| *id == own || member(id).is_some_and(|p| p.contact.is_there(timeout, self.now));
-        let limit = self.config.max_promotion_lag;
         for id in next.voters().iter().filter(|id| **id != own && !next.outgoing().contains(id)) {
-            let matched = member(id).map_or(LogIndex::ZERO, |progress| progress.match_index);
-            // Measured from the commit index: under load, the newest entries are never acknowledged yet.
-            let lag = self.log.commit - matched;
-            if !heard(id) {
-                return Err(ChangeError::Silent(*id));
-            }
-            if lag > limit {
-                return Err(ChangeError::NotCaughtUp { id: *id, lag, limit });
-            }
-            if matched < self.log.start().index {
-                return Err(ChangeError::NeedsSnapshot(*id));
-            }
-            let (bytes, limit) = (self.log.bytes_after(matched).0, self.config.max_uncommitted_bytes);
-            if bytes > limit {
-                return Err(ChangeError::LacksBytes { id: *id, bytes, limit });
-            }
+            let progress = member(id).filter(|_| heard(id)).ok_or(ChangeError::Silent(*id))?;
+            self.check_caught_up(*id, progress)?;
         }
         let (voters, heard) = (next.voters().len(), next.voters().iter().filter(|id| heard(id)).count());
         if heard > voters / 2 { Ok(()) } else { Err(ChangeError::QuorumAtRisk { heard, voters }) }
+    }
+
+    /// Checks that commits would not have to wait long for the follower `id`, if they needed it.
+    fn check_caught_up(&self, id: NodeId, progress: &Progress) -> Result<(), ChangeError> {
+        let matched = progress.match_index;
+        // Measured from the commit index: under load, the newest entries are never acknowledged yet.
+        let lag = self.log.commit - matched;
+        let limit = self.config.max_promotion_lag;
+        if lag > limit {
+            return Err(ChangeError::NotCaughtUp { id, lag, limit });
+        }
+        if matched < self.log.start().index {
+            return Err(ChangeError::NeedsSnapshot(id));
+        }
+        let one_append = self.config.max_append_bytes as u64;
+        let verdict = progress.rounds.check(matched, self.committed(), self.short_round(), one_append);
+        let size = |bytes| usize::try_from(bytes).unwrap_or(usize::MAX);
+        verdict.map_err(|behind| match behind {
+            Behind::LongRound => ChangeError::CatchingUp(id),
+            Behind::Bytes { bytes, limit } => ChangeError::LacksBytes { id, bytes: size(bytes), limit: size(limit) },
+        })
+    }
+
+    /// As the leader, after a follower has reported its match index: ends its round of catch-up, if that is complete.
+    #[inline]
+    pub(super) fn note_catch_up(&mut self, follower: NodeId) {
+        if !self.own_term_committed() {
+            return;
+        }
+        let committed = self.committed();
+        let short = self.short_round();
+        if let Some(progress) = self.progress_mut(follower) {
+            progress.rounds.acked(progress.match_index, committed, short);
+        }
+    }
+
+    fn committed(&self) -> Committed {
+        Committed { index: self.log.commit, bytes: self.log.committed_bytes(), at: self.now }
+    }
+
+    fn short_round(&self) -> Duration {
+        self.config.election_timeout.saturating_mul(SHORT_ROUND_TIMEOUTS)
     }
 
     /// Checks that even a forced change can be completed.

@@ -1,5 +1,6 @@
 //! What a server remembers in its role, and a leader of each follower. The rules that change it are in `raft`.
 
+mod catch_up_rounds;
 mod contact;
 mod forwarded;
 mod inflight;
@@ -8,6 +9,7 @@ mod role;
 mod snapshot;
 mod transfer;
 
+pub(crate) use catch_up_rounds::{Behind, Committed, SHORT_ROUND_TIMEOUTS};
 pub(crate) use forwarded::{Asked, Forwarded};
 pub(crate) use progress::{Followers, Progress};
 pub(crate) use role::{Covered, Leader, Reader, Reads, RoleState, Votes};

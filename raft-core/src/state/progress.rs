@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use super::catch_up_rounds::CatchUpRounds;
 use super::contact::{Contact, LastReply};
 use super::inflight::{Append, Arrivals, Inflight};
 use super::snapshot::Sending;
@@ -39,6 +40,7 @@ pub(crate) struct Progress {
     pub(crate) contact: Contact,
     pub(crate) reply: LastReply,
     pub(crate) catch_up: CatchUp,
+    pub(crate) rounds: CatchUpRounds,
     pub(crate) snapshot: Sending,
 }
 
@@ -88,6 +90,7 @@ impl Progress {
             contact: Contact::new(now),
             reply: LastReply::NONE,
             catch_up: CatchUp::default(),
+            rounds: CatchUpRounds::default(),
             snapshot: Sending::default(),
         }
     }
@@ -371,6 +374,7 @@ impl Progress {
             reply:
                 LastReply { round: _, at: replied_at, promised_until, priority: _, is_behind: _, slow_until, vigil: _ },
             catch_up: CatchUp { throttle, permit: _, fetch: _ },
+            rounds,
             snapshot,
         } = self;
         snapshot.forget_time(now);
@@ -381,6 +385,8 @@ impl Progress {
         *promised_until = Instant(0);
         *slow_until = Instant(0);
         *throttle = Throttle::default();
+        // Explorations force their changes of the membership.
+        *rounds = CatchUpRounds::default();
         if let Some(at) = leaves_at.as_mut().filter(|at| at.0 < u64::MAX) {
             *at = now;
         }

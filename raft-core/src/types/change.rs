@@ -145,15 +145,22 @@ pub enum ChangeError {
     /// a snapshot. Let it catch up as a learner, or force the change.
     #[error("node {0} cannot vote yet: it needs a snapshot first")]
     NeedsSnapshot(NodeId),
+    /// A new voter lacks committed entries, and has not finished a short round of catch-up lately, so the cluster might
+    /// have to wait for it. Let it catch up as a learner, or force the change.
+    ///
+    /// A round brings it all that was committed when the round began, and is short if it takes less than three election
+    /// timeouts.
+    #[error("node {0} cannot vote yet: it is still catching up with the log")]
+    CatchingUp(NodeId),
     /// A new voter lacks few entries, but large ones, so the cluster might have to wait for it. Let it catch up as a
     /// learner, or force the change.
-    #[error("node {id} cannot vote yet: it lacks {bytes} bytes of entries, and {limit} are allowed")]
+    #[error("node {id} cannot vote yet: it lacks up to {bytes} bytes of entries, and {limit} are allowed")]
     LacksBytes {
         /// The new voter.
         id: NodeId,
-        /// How many bytes it lacks, about, as far as the leader knows.
+        /// The committed bytes beyond its last [round of catch-up](Self::CatchingUp).
         bytes: usize,
-        /// How many it may lack: no more than may be uncommitted at a time ([`Config::max_uncommitted_bytes`](crate::Config::max_uncommitted_bytes)).
+        /// How many it may lack: twice the bytes of that round, and [one append](crate::Config::max_append_bytes).
         limit: usize,
     },
     /// No majority of the voters after the change has been heard within an election timeout. Bring them back, or force

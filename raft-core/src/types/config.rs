@@ -110,7 +110,8 @@ pub struct Config {
     pub max_write_stall: Option<Duration>,
     /// Most members, learners included.
     pub max_members: usize,
-    /// Most committed entries that a learner may lack and become a voter nevertheless.
+    /// Most committed entries that a learner may lack and become a voter nevertheless. However few it lacks, it must also
+    /// have finished a short [round of catch-up](crate::ChangeError::CatchingUp).
     pub max_promotion_lag: u64,
     /// Reads without a round trip, at the leader: see [`Lease`]. Off by default, because it trusts clocks. Must be the same on all servers.
     ///

@@ -188,7 +188,7 @@ fn a_learner_lacks(leader: &Server) -> (usize, bool) {
     (learner.missing_bytes, learner.missing_is_exact)
 }
 
-/// Their size is still known well enough. Otherwise a learner that lacks gigabytes in a few entries would be promoted.
+/// Their size is still known well enough. Otherwise a follower that lacks gigabytes in a few entries would not be throttled.
 #[test]
 fn entries_leave_memory_when_the_last_follower_has_them() {
     let (mut leader, mut sent) = with_a_follower_that_lags(1 << 18);

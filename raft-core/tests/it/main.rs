@@ -19,6 +19,7 @@ mod lost_entries;
 mod members;
 mod news;
 mod processes;
+mod promotion;
 mod quick_start;
 mod quiescence;
 mod returning;

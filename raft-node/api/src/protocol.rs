@@ -701,6 +701,7 @@ pub fn may_pass(error: &ChangeError) -> bool {
             | ChangeError::Silent(_)
             | ChangeError::NotCaughtUp { .. }
             | ChangeError::NeedsSnapshot(_)
+            | ChangeError::CatchingUp(_)
             | ChangeError::LacksBytes { .. }
             | ChangeError::QuorumAtRisk { .. }
             | ChangeError::NoWayBack { .. }

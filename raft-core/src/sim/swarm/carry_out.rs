@@ -18,6 +18,9 @@ impl<W: Workload> World<'_, W> {
         let mut answers = self.servers[i].drain_inbox(now);
         let lease_reads = std::mem::take(&mut self.servers[i].lease_reads);
         self.counts.add(Situation::LeaseRead, lease_reads);
+        if let Some(fault) = self.servers[i].promotions.take_fault() {
+            self.failed(fault);
+        }
         self.look_at_restored(i);
         while self.failure.is_none()
             && let Some(outbox) = self.servers[i].turn(now)

@@ -14,6 +14,7 @@
 //! - what the clients saw of each key is [linearizable](super::linearizability);
 //! - a command that a client repeats in its session, because it does not know the outcome, is applied at most once and
 //!   gets the same answer each time; and an attempt is never applied if such a client was told that nothing happened;
+//! - a server that gets a vote has all that its leader had committed a few election timeouts before, unless the change is forced;
 //! - once the faults have ended, a leader is elected, every client is served, and all servers come to the same state, within a bound.
 //!
 //! When a sync fails, the simulation itself stops the server. That the real writer stops then, and acknowledges
@@ -35,6 +36,7 @@ mod network;
 mod old_disks;
 mod once;
 mod operator;
+mod promotions;
 pub mod registers;
 mod repair;
 mod replica;

@@ -267,7 +267,10 @@ impl<W: Workload> World<'_, W> {
             Err(RequestError::Change(ChangeError::TooEarly)) => Situation::ChangeTooEarly,
             Err(RequestError::Change(ChangeError::InProgress { .. })) => Situation::ChangeInProgress,
             Err(RequestError::Change(
-                ChangeError::NotCaughtUp { .. } | ChangeError::NeedsSnapshot(_) | ChangeError::LacksBytes { .. },
+                ChangeError::NotCaughtUp { .. }
+                | ChangeError::NeedsSnapshot(_)
+                | ChangeError::CatchingUp(_)
+                | ChangeError::LacksBytes { .. },
             )) => Situation::NotCaughtUp,
             Err(RequestError::Change(ChangeError::Silent(_))) => Situation::NewVoterSilent,
             Err(RequestError::Change(ChangeError::QuorumAtRisk { .. })) => Situation::QuorumAtRisk,

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use super::client::{Answer, Ask, Ticket};
 use super::clock::Clock;
 use super::once::Applied;
+use super::promotions::Promotions;
 use super::replica::{Outcome, Replica};
 use super::workload::Workload;
 use crate::driver::{self, Budgets, Driver, RequestError, Settled, settle};
@@ -110,6 +111,7 @@ pub(super) struct Server<W> {
     pub(super) trail: Vec<(LogIndex, u64)>,
     /// Outcomes of commands with tags, until they are checked.
     pub(super) outcomes: Vec<Applied>,
+    pub(super) promotions: Promotions,
 }
 
 /// Answers for clients.
@@ -156,6 +158,7 @@ impl<W: Workload> Server<W> {
             restoring: false,
             trail: Vec::new(),
             outcomes: Vec::new(),
+            promotions: Promotions::default(),
         }
     }
 
@@ -261,7 +264,13 @@ impl<W: Workload> Server<W> {
                             driver.read_by_lease(Reader { ticket, query, since });
                         }
                         Ask::Query { query, by_lease: false } => driver.read(Reader { ticket, query, since }),
-                        Ask::Change(change) => driver.change_membership(now, &change, ticket),
+                        Ask::Change(change) => {
+                            let before = driver.core().membership().0;
+                            driver.change_membership(now, &change, ticket);
+                            if !change.forced && driver.core().membership().0 != before {
+                                self.promotions.check(now, driver.core());
+                            }
+                        }
                         Ask::Propose(content) => driver.propose(now, content.into(), ticket),
                     }
                 }
@@ -284,6 +293,7 @@ impl<W: Workload> Server<W> {
                 driver.limit_catch_up(to, 0, 2000);
             }
             driver.step(now, input);
+            self.promotions.note_commit(now, driver.core());
         }
     }
 

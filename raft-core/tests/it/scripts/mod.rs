@@ -114,6 +114,7 @@ scripts! {
     leader_without_a_log,
     learner_by_snapshot,
     learner_has_all_that_is_committed,
+    learner_of_a_restarted_leader,
     learner_promoted_under_load,
     learner_that_waits_for_a_snapshot,
     lease,
