@@ -83,6 +83,11 @@ impl Memberships {
         self.all.iter().any(|(_, membership)| membership.contains(id))
     }
 
+    /// Whether the server with this id and identity is a member in any of these memberships.
+    pub(crate) fn has_had_member(&self, id: NodeId, identity: u64) -> bool {
+        self.all.iter().any(|(_, membership)| membership.has_member(id, identity))
+    }
+
     /// Adds the membership that was appended at `index`.
     pub(crate) fn push(&mut self, index: LogIndex, membership: Membership) {
         debug_assert!(index > self.index(), "appends ascend");

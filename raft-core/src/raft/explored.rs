@@ -109,6 +109,7 @@ impl Raft {
             inherited_need: _,
             // Only reported to the outside.
             leader_commit: _,
+            replay_end: _,
             // Affects only timing.
             rng: _,
             now,

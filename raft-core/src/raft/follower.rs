@@ -30,7 +30,25 @@ impl Raft {
         true
     }
 
+    /// Whether the memberships in this log may be of long ago: see [`Status::is_replaying`](crate::Status::is_replaying).
+    #[inline]
+    pub(super) fn is_replaying(&self) -> bool {
+        match self.replay_end {
+            Some(end) => self.log.commit < end,
+            None => !self.memberships.has_had_member(self.config.id, self.config.identity),
+        }
+    }
+
+    /// Begins or prolongs a replay, by the commit index in an append. That append may still be refused.
+    #[inline]
+    fn note_replay(&mut self, leader_commit: LogIndex) {
+        let is_member = || self.memberships.current().has_member(self.config.id, self.config.identity);
+        let replays = self.is_replaying() || leader_commit > self.log.last_index() && !is_member();
+        self.replay_end = Some(if replays { leader_commit } else { LogIndex::ZERO });
+    }
+
     pub(super) fn on_append(&mut self, from: NodeId, append: &mut AppendEntries) {
+        self.note_replay(append.leader_commit);
         if !self.follow(from) || self.append_usual(from, append) {
             return;
         }

@@ -25,6 +25,7 @@ impl Raft {
         let (transfer, lease_void, news_at, busy_at) = (None, false, None, self.now);
         let others_suffice = matches!(&self.role, RoleState::Candidate(votes) if votes.is_transfer);
         self.inherited_need = self.needed_after;
+        self.replay_end = Some(LogIndex::ZERO);
         self.lag = Lag::new(last);
         self.role = RoleState::Leader(Leader {
             progress,

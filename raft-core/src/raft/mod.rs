@@ -106,6 +106,9 @@ pub struct Raft {
     inherited_need: LogIndex,
     /// The commit index that a leader has named last. It may lie beyond this log.
     leader_commit: LogIndex,
+    /// The commit index at which a [replay](crate::Status::is_replaying) ends; zero if there is none. `None` until this
+    /// server has got an append, or has led.
+    replay_end: Option<LogIndex>,
     rng: SmallRng,
     /// The latest time handed in.
     now: Instant,
@@ -174,6 +177,7 @@ impl Raft {
             told_match: LogIndex::ZERO,
             needed_after: log_start.index,
             leader_commit: LogIndex::ZERO,
+            replay_end: None,
             inherited_need: log_start.index,
             rng: SmallRng::seed_from_u64(seed),
             now,

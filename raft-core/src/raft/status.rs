@@ -68,6 +68,7 @@ impl Raft {
             is_busy: uncommitted_bytes >= self.config.max_uncommitted_bytes
                 || unapplied_bytes > self.config.max_unapplied_bytes,
             is_restoring: self.restoring.handed_out().is_some(),
+            is_replaying: self.is_replaying(),
             membership: self.memberships.shared().clone(),
             membership_index: self.memberships.index(),
             followers,

@@ -143,6 +143,13 @@ pub struct Status {
     pub is_busy: bool,
     /// Whether its state machine is taking over a snapshot.
     pub is_restoring: bool,
+    /// Whether it may have been added by an entry that it has yet to get. Then its [`membership`](Self::membership) may be
+    /// of long ago, and says nothing about this server.
+    ///
+    /// A replay begins at a start with a log that has never had this server as a member, and when a leader has committed
+    /// more than a non-member has. It ends when this server has all that the leader has committed. A member that merely
+    /// lags does not replay.
+    pub is_replaying: bool,
     /// The newest membership in the log, committed or not.
     pub membership: Arc<Membership>,
     /// Index of the entry that brought this membership, or of the start of the log. It is committed when

@@ -3,9 +3,9 @@
 use std::assert_matches;
 use std::collections::VecDeque;
 
-use raft_core::{ChangeError, Config, Input, MembershipChange, Message, NodeId};
+use raft_core::{ChangeError, Config, Input, LogId, MembershipChange, Message, NodeId};
 
-use crate::hand::{Server, answer, beat_reply, config};
+use crate::hand::{Server, answer, append, beat_reply, config, id};
 
 const LEARNER: NodeId = NodeId(2);
 
@@ -111,4 +111,27 @@ fn a_sleeping_group_promotes_at_once() {
     }
     leader.pass(60_000);
     assert_eq!(verdict(&leader), Ok(()));
+}
+
+#[test]
+fn a_server_replays_until_it_has_what_the_leader_has_committed() {
+    // The membership has another server with its id.
+    let mut server = Server::with(Config { identity: 7, ..config() }, 3);
+    assert!(server.raft.status().is_replaying);
+    let mut replays_after = |append| {
+        server.receive(2, 1, append);
+        server.raft.status().is_replaying
+    };
+    assert!(replays_after(append(1, id(1, 3), &[], 3)), "a probe that it refuses");
+    assert!(replays_after(append(2, LogId::ZERO, &[1, 1], 3)));
+    assert!(!replays_after(append(3, id(1, 2), &[1], 3)));
+    assert!(replays_after(append(4, id(1, 9), &[], 9)), "it may have been added meanwhile");
+}
+
+#[test]
+fn a_member_that_lags_does_not_replay() {
+    let mut server = Server::new(3);
+    assert!(!server.raft.status().is_replaying);
+    server.receive(2, 1, append(1, LogId::ZERO, &[1], 9));
+    assert!(!server.raft.status().is_replaying);
 }

@@ -37,6 +37,7 @@ impl Three {
             writing_for: None,
             is_busy: false,
             is_restoring: false,
+            is_replaying: false,
             membership: Arc::new(Membership::of_voters((1..=3).map(NodeId))),
             membership_index: LogIndex::ZERO,
             followers: Vec::new(),

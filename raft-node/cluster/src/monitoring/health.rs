@@ -99,6 +99,9 @@ impl Health {
     pub(super) async fn is_no_learner(&self) -> Result<(), Unhealthy> {
         let unhealthy = |why| Unhealthy { cause: Cause::Other, why };
         let status = in_time(self.raft.status(), ANSWER_WITHIN, "it does not answer").await.map_err(unhealthy)?;
+        if status.is_replaying {
+            return Err(unhealthy("it has not caught up with the log, so it may be a learner".to_owned()));
+        }
         if status.membership.learners().contains(&status.id) {
             return Err(unhealthy("it is a learner".to_owned()));
         }

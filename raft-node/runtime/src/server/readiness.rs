@@ -59,6 +59,7 @@ pub(super) fn not_ready(
         .or_else(|| membership(status, advice))
         .or_else(|| disk(status))
         .or_else(|| snapshot(status, snapshots))
+        .or_else(|| replay(status))
         .or_else(|| if status.role == Role::Leader { as_leader(status) } else { without_leader(status, advice) })
         .or_else(|| {
             let behind = status.commit_index.0.saturating_sub(status.applied_index.0);
@@ -117,8 +118,15 @@ fn refused(status: &Status, standing: &Standing, advice: &dyn Advice) -> Option<
     }
 }
 
+/// Why the node is no member, unless it knows only the memberships of long ago.
 fn membership(status: &Status, advice: &dyn Advice) -> Option<String> {
     let (id, membership) = (status.id, &status.membership);
+    if membership.members().is_empty() && status.leader.is_none() && status.last_log.index == LogIndex::ZERO {
+        return Some(advice.awaits_cluster(id));
+    }
+    if status.is_replaying {
+        return None;
+    }
     if membership.members().is_empty() {
         return Some(advice.awaits_cluster(id));
     }
@@ -130,6 +138,14 @@ fn membership(status: &Status, advice: &dyn Advice) -> Option<String> {
     }
     (membership.identity(id) != status.identity)
         .then(|| format!("the cluster knows node {id} with another data directory: {}", advice.replace(id)))
+}
+
+fn replay(status: &Status) -> Option<String> {
+    let entries = status.last_log.index;
+    status.is_replaying.then(|| match status.leader {
+        Some(leader) => format!("it catches up with the log of node {leader}, and has it up to index {entries}"),
+        None => format!("it knows no leader, and its log up to index {entries} does not show whether it is a member"),
+    })
 }
 
 /// A follower acknowledges nothing while its disk hangs, and what is not on the disk is not applied.
@@ -334,6 +350,24 @@ mod tests {
         assert_eq!(reason(&status), "its disk has been busy with one write for 7.0 s", "hence");
         status.commit_index = status.applied_index;
         assert_eq!(reason(&status), "its disk has been busy with one write for 7.0 s", "from the beginning");
+    }
+
+    #[test]
+    fn a_node_that_replays_the_log_gives_no_advice_and_is_not_ready() {
+        let voters = |ids: &[u64]| Membership::of_voters(ids.iter().copied().map(NodeId));
+        for (case, membership, identity) in [
+            ("before the first membership", Membership::default(), 7),
+            ("its predecessor is a member", voters(&[1, 2, 3]), 7),
+            ("its predecessor is removed", voters(&[2, 3]), 7),
+            ("it was a member once before", voters(&[1, 2, 3]), 0),
+        ] {
+            for leader in [Some(NodeId(2)), None] {
+                let mut status = Status { membership: membership.clone().into(), identity, leader, ..status() };
+                status.last_log.index = LogIndex(5);
+                status.is_replaying = true;
+                assert_eq!(Some(reason(&status)), replay(&status), "{case}, {leader:?}");
+            }
+        }
     }
 
     #[test]
