@@ -82,18 +82,17 @@ pub(super) async fn add(
         change(router, step).await?;
     }
     let Some(promotion) = promotion else { return Ok(()) };
-    // Entries after this index do not count as progress, or a node that never catches up would be waited for for ever.
-    let (goal, mut best) = (own.commit_index.0, (0, 0));
+    let mut best = CatchUp::NONE;
     loop {
         match change(router, &promotion).await {
             Err(ReplicaError::Unavailable(why)) => {
                 let status = newcomer.status().await;
                 let is_restoring = status.as_ref().is_ok_and(|status| status.metrics.contains_key(RESTORING));
-                let now = status.map_or(best, |status| progress(&status, goal));
-                if now.0 <= best.0 && now.1 <= best.1 && !is_restoring {
+                let commit = router.raft.status().await.map_err(|_| ReplicaError::Stopped)?.commit_index;
+                let now = status.map_or(best, |status| CatchUp::of(&status, own.commit_index.0, commit.0));
+                if !best.improve(now) && !is_restoring {
                     return Err(ReplicaError::Unavailable(format!("node {id} was added, but has no vote yet: {why}")));
                 }
-                best = (best.0.max(now.0), best.1.max(now.1));
             }
             outcome => return outcome,
         }
@@ -171,9 +170,37 @@ pub(super) fn checked(id: NodeId, address: &str) -> Result<String, String> {
     parse_peer_address(address).map_err(|why| harmless(&format!("the address `{address}` of node {id}: {why}")))
 }
 
-/// The entries up to `goal` that a node has applied, and the bytes that it has of a snapshot.
-fn progress(status: &NodeStatus, goal: u64) -> (u64, u64) {
-    (status.applied_index.min(goal), status.snapshots.iter().map(|snapshot| snapshot.bytes).max().unwrap_or(0))
+/// How far a learner has come. Each measure has a limit, so nobody waits for ever for one that never catches up.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct CatchUp {
+    /// The entries that it has applied, of those that were committed when it was added.
+    entries: u64,
+    snapshot_bytes: u64,
+    /// The committed entries that it has not applied. This shows progress in the later rounds of catch-up.
+    backlog: u64,
+}
+
+impl CatchUp {
+    const NONE: Self = CatchUp { entries: 0, snapshot_bytes: 0, backlog: u64::MAX };
+
+    fn of(learner: &NodeStatus, first_commit: u64, commit: u64) -> Self {
+        let applied = learner.applied_index;
+        CatchUp {
+            entries: applied.min(first_commit),
+            snapshot_bytes: learner.snapshots.iter().map(|snapshot| snapshot.bytes).max().unwrap_or(0),
+            backlog: if applied < first_commit { u64::MAX } else { commit.saturating_sub(applied) },
+        }
+    }
+
+    /// Keeps the best of each measure. Returns whether one has become better.
+    fn improve(&mut self, now: CatchUp) -> bool {
+        let best = CatchUp {
+            entries: self.entries.max(now.entries),
+            snapshot_bytes: self.snapshot_bytes.max(now.snapshot_bytes),
+            backlog: self.backlog.min(now.backlog),
+        };
+        std::mem::replace(self, best) != best
+    }
 }
 
 /// Makes a change. One that is refused has succeeded if the members are as wanted: an earlier copy has made it.
@@ -238,6 +265,27 @@ impl<'a> Newcomer<'a> {
                 Ok(status) => return Ok(status),
                 Err(miss) => attempts.after(miss).await?,
             }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_learner_is_waited_for_while_it_gains_on_the_log() {
+        let mut best = CatchUp::NONE;
+        for (case, applied_index, commit, expected) in [
+            ("it has nothing", 0, 100, false),
+            ("the first round", 60, 170, true),
+            ("it is stuck", 60, 180, false),
+            ("the second round begins", 110, 200, true),
+            ("its backlog shrinks", 190, 240, true),
+            ("it only keeps pace", 290, 340, false),
+        ] {
+            let learner = NodeStatus { applied_index, ..NodeStatus::default() };
+            assert_eq!(best.improve(CatchUp::of(&learner, 100, commit)), expected, "{case}");
         }
     }
 }
