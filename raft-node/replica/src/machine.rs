@@ -330,7 +330,8 @@ impl<A: Application> StateMachine for Machine<A> {
         let lock = self.state.clone();
         let mut state = lock.write();
         self.apply_to(&mut state, entries, replies).inspect_err(|_| *state = None)?;
-        drop(state);
+        // Otherwise the next transaction would take the lock again before a waiting reader has woken up.
+        RwLockWriteGuard::unlock_fair(state);
         if let Some(recorded) = self.recorded.take() {
             self.shared.feed.extend(recorded);
         }
@@ -360,6 +361,7 @@ impl<A: Application> StateMachine for Machine<A> {
             let mut state = self.state.write();
             let app = state.as_mut().ok_or(Failure::Gone)?;
             attempt("sync", || app.sync())?;
+            RwLockWriteGuard::unlock_fair(state);
             self.durable = self.progress.applied;
         }
         Ok(())

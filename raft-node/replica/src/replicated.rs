@@ -4,7 +4,7 @@ use std::io::{self, Read, Write};
 use std::sync::Arc;
 use std::time::Duration;
 
-use parking_lot::RwLock;
+use parking_lot::{MutexGuard, RwLock};
 use raft_core::LogIndex;
 use raft_node_api::Cut;
 use raft_node_remote::change::encode_events;
@@ -171,7 +171,11 @@ impl<D: DiskApp> Application for OnDisk<D> {
     }
 
     fn read<T>(&self, query: impl FnOnce(&D) -> T) -> T {
-        query(&self.app.lock())
+        let app = self.app.lock();
+        let answer = query(&app);
+        // Otherwise a thread that reads in a loop would keep other readers and the state machine waiting.
+        MutexGuard::unlock_fair(app);
+        answer
     }
 
     fn apply(&mut self, index: LogIndex, command: D::Command) -> Result<D::Reply, AppError> {

@@ -13,7 +13,7 @@ mod unsynced;
 use std::sync::Arc;
 use std::time::Duration;
 
-use parking_lot::Mutex;
+use parking_lot::{Mutex, MutexGuard};
 use raft_node_kv::Detail;
 use raft_node_kv::commands::{ChangeId, Changes, KeyRange, request};
 use raft_node_kv::service::{KvService, until_answered};
@@ -111,6 +111,8 @@ impl Hub {
             Some(changes) => _ = self.metrics.overflows.inc_by(synced.dispatch(changes)),
             None => synced.dismiss_all(),
         }
+        // Under load the next changes follow at once, and would pass the clients that wait to begin or end a watch.
+        MutexGuard::unlock_fair(synced);
     }
 
     async fn serve_unsynced(&self) {

@@ -14,6 +14,9 @@ use rand::{RngExt as _, SeedableRng as _};
 use super::*;
 use crate::disk::{DiskApp, OnDisk, Record, SnapshotWriter};
 
+#[cfg(target_os = "linux")]
+mod fairness;
+
 #[derive(Clone, Debug, Default)]
 struct Tables {
     /// Every command that has taken effect, in order.
