@@ -14,7 +14,7 @@ pub const STORE_KEYS: &str = "store.keys";
 pub const STORE_BYTES: &str = "store.size_bytes";
 /// A counter of a node whose store has a quota.
 pub const STORE_QUOTA: &str = "store.quota_bytes";
-/// Every version that compares its entries with those of its peers has this counter.
+/// The highest index at which a peer was found equal. Every node with a monitor has this counter.
 pub const DIGEST_INDEX: &str = "digest.index";
 /// Followed by the id of a peer with another history. The value is the index at which that was found.
 pub const DIFFERS_FROM: &str = "digest.differs_from.";
@@ -63,8 +63,8 @@ pub fn founding_id(status: &NodeStatus) -> Option<u64> {
     status.metrics.get(FOUNDING_ID).copied()
 }
 
-/// Whether the node's version compares its entries with those of its peers.
-pub fn compares_entries(status: &NodeStatus) -> bool {
+/// Whether the node tells how its entries compare with those of its peers.
+fn compares_entries(status: &NodeStatus) -> bool {
     status.metrics.contains_key(DIGEST_INDEX)
 }
 
@@ -88,7 +88,7 @@ pub fn requires_time(status: &NodeStatus) -> bool {
     status.metrics.get(APP_REQUIRES_TIME) == Some(&1)
 }
 
-/// What the node's clock showed, since the Unix epoch. Version 0.3.0 does not tell.
+/// What the node's clock showed, since the Unix epoch. `None` if the node does not use the agreed time.
 pub fn clock(status: &NodeStatus) -> Option<Duration> {
     status.metrics.get(APP_CLOCK).copied().map(Duration::from_nanos)
 }

@@ -6,11 +6,10 @@ use std::time::{Duration, Instant};
 use raft_core::NodeId;
 use raft_node_api::protocol::NodeStatus;
 
-use super::status::{CHECKSUM_MISSING, CHECKSUM_REPLAYING, checksum, computes_checksums, has_begun_checksum};
+use super::status::{CHECKSUM_MISSING, CHECKSUM_REPLAYING, checksum, has_begun_checksum};
 
 /// Time between two questions to a node.
 const INTERVAL: Duration = Duration::from_millis(100);
-pub const OLDER_VERSION: &str = "its version does not compare replicas";
 
 /// The index and the checksum of each member, or why it has none.
 pub type Checksums = BTreeMap<NodeId, Result<(u64, u64), String>>;
@@ -41,7 +40,6 @@ pub async fn await_checksum<F: Future<Output = Result<NodeStatus, String>>>(
             return Ok(status);
         }
         let obstacles = [
-            (!computes_checksums(&status), OLDER_VERSION),
             (identity != 0 && identity != status.identity, "another node answers in its place"),
             (is_at_it && status.metrics.contains_key(CHECKSUM_MISSING), "its application gives no `checksum`"),
             (!is_at_it && has_begun, "it was restarted, cannot read its store, or another `verify` runs"),

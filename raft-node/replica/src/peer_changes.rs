@@ -4,7 +4,7 @@
 //!
 //! ```text
 //! query    TAG | the reader's position, u64 LE
-//! answer   postcard: `Found`. A node before 0.4.0 answers with nothing.
+//! answer   postcard: `Found`
 //! ```
 
 use std::time::Duration;

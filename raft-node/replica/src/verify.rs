@@ -11,8 +11,8 @@ use raft_node_api::protocol::{NodeStatus, Request};
 use raft_node_api::{Consistency, RequestError};
 use raft_node_client::{Client, Error};
 use raft_node_cluster::route::{LONGEST_PAUSE, Repeat, Router};
+use raft_node_cluster::status;
 use raft_node_cluster::verify::{Checksums, against, await_checksum, await_replay, groups};
-use raft_node_cluster::{Miss, status};
 use raft_node_runtime::Raft;
 
 use super::checksums::Mode;
@@ -72,12 +72,7 @@ async fn request(router: &Router, shared: &Shared, members: &Membership, id: u32
             return Ok(());
         }
     }
-    Err(match given_up.miss {
-        Miss::BadRequest(why) => {
-            ReplicaError::Refused(format!("the leader takes no request for checksums, as with an older library: {why}"))
-        }
-        _ => given_up.into(),
-    })
+    Err(given_up.into())
 }
 
 pub(super) async fn verify(router: &Router, shared: &Shared) -> Result<LogIndex, VerifyError> {

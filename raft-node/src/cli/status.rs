@@ -43,9 +43,6 @@ pub(super) fn run(args: &StatusArgs) -> Result<Done> {
                  of them; stop the nodes of the others, move their data directories aside, and add them to it with --join"
             );
         }
-        if let Some(note) = verify::not_compared(answers.values().flatten()).filter(|_| !args.json) {
-            output::hint(&note);
-        }
         verify::check_histories(answers.values().flatten())?;
         if let Some(id) = can_stop {
             return say_if_can_stop(args, NodeId(*id), &answers);

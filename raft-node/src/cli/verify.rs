@@ -10,10 +10,8 @@ use futures_util::future::join_all;
 use raft_core::NodeId;
 use raft_node::client::protocol::NodeStatus;
 use raft_node::client::{Client, Error};
-use raft_node_cluster::status::{
-    app_version, checksum, compares_entries, computes_checksums, differing_peers, has_begun_checksum,
-};
-use raft_node_cluster::verify::{Checksums, OLDER_VERSION, against, await_checksum, await_replay, groups, list};
+use raft_node_cluster::status::{app_version, checksum, computes_checksums, differing_peers, has_begun_checksum};
+use raft_node_cluster::verify::{Checksums, against, await_checksum, await_replay, groups, list};
 use raft_node_kv::Checksum;
 use serde_json::json;
 
@@ -81,7 +79,7 @@ async fn request(client: &Client, id: u32, wait: Duration) -> Result<Bytes> {
         Ok(Checksum::request(id))
     } else {
         bail!(
-            "no node computes checksums: they run an older version, or a state machine of their own. `Raft::checks` \
+            "no node computes checksums: they run a state machine of their own. `Raft::checks` \
              compares the entries of those. Nothing was written"
         )
     }
@@ -133,17 +131,8 @@ pub(super) fn check_histories<'a>(statuses: impl Iterator<Item = &'a NodeStatus>
     )
 }
 
-/// Names the nodes that do not compare themselves with the others, unless none does.
-pub(super) fn not_compared<'a>(statuses: impl Iterator<Item = &'a NodeStatus>) -> Option<String> {
-    let (newer, older): (Vec<_>, Vec<_>) = statuses.partition(|status| compares_entries(status));
-    let nodes = list(older.iter().map(|status| &status.node));
-    (!newer.is_empty() && !older.is_empty()).then(|| format!("node {nodes} is not compared: {OLDER_VERSION}"))
-}
-
 #[cfg(test)]
 mod tests {
-    use raft_node_cluster::status::DIGEST_INDEX;
-
     use super::*;
 
     #[test]
@@ -156,13 +145,5 @@ mod tests {
         assert_eq!(said([Some(5), Some(6), Some(5)]), "the stores differ: node 2 against node 1, 3");
         assert_eq!(said([Some(5), None, Some(6)]), "the stores differ: node 1 against node 3");
         assert_eq!(said([Some(5), None, Some(5)]), "node 2 could not be compared");
-    }
-
-    #[test]
-    fn an_older_version_is_not_compared_and_does_not_differ() {
-        let old = NodeStatus { node: NodeId(1), ..NodeStatus::default() };
-        let new = NodeStatus { node: NodeId(2), metrics: [(DIGEST_INDEX.to_owned(), 0)].into(), ..old.clone() };
-        assert!(not_compared([&old, &new].into_iter()).unwrap().starts_with("node 1 is not compared"));
-        assert!(not_compared([&new].into_iter()).is_none() && check_histories([&old, &new].into_iter()).is_ok());
     }
 }

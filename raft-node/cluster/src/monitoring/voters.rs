@@ -32,8 +32,7 @@ pub(super) struct Report {
     pub(super) clock: u64,
     /// Whether it knows of nothing in itself that keeps clients from writing there.
     pub(super) is_healthy: bool,
-    /// Follows the other fields, if the node has measured its disk.
-    #[serde(skip)]
+    /// `None` until the node has measured its disk.
     pub(super) syncs: Option<Syncs>,
 }
 
@@ -49,12 +48,11 @@ pub(super) struct Syncs {
 impl Report {
     pub(super) fn encode(self) -> Bytes {
         // Numbers can always be encoded.
-        postcard::to_vec(&(self, self.syncs)).unwrap_or_default().into()
+        postcard::to_vec(&self).unwrap_or_default().into()
     }
 
     fn decode(bytes: &[u8]) -> Option<Self> {
-        let (report, rest) = postcard::take_from_bytes(bytes).ok()?;
-        Some(Report { syncs: postcard::from_bytes(rest).unwrap_or(None), ..report })
+        postcard::take_from_bytes(bytes).ok().map(|(report, _appended)| report)
     }
 
     /// How well the node would lead, if it needs more room than `least`: higher is better.
@@ -334,9 +332,15 @@ mod tests {
     }
 
     #[test]
-    fn a_report_of_version_0_3_0_is_understood() {
-        let expected = Report { can_serve: true, room: 5, clock: 6, is_healthy: false, syncs: None };
-        assert_eq!(Report::decode(&[1, 5, 6, 0]), Some(expected));
+    fn a_report_keeps_its_bytes_and_may_get_further_fields() {
+        let unmeasured = Report { can_serve: true, room: 5, clock: 6, is_healthy: false, syncs: None };
+        let syncs = Some(Syncs { latency: Duration::new(7, 8), is_slow: true });
+        for (report, bytes) in
+            [(unmeasured, &[1, 5, 6, 0, 0][..]), (Report { syncs, ..unmeasured }, &[1, 5, 6, 0, 1, 7, 8, 1])]
+        {
+            assert_eq!(report.encode(), bytes);
+            assert_eq!(Report::decode(&[bytes, &[9]].concat()), Some(report));
+        }
     }
 
     #[test]

@@ -60,15 +60,10 @@ impl Round {
         }
     }
 
-    /// Notes an answer that has `arrived`. A voter that tells no `clock`, as in version 0.3.0, agrees with this node.
-    pub(crate) fn note(&mut self, voter: NodeId, clock: Option<Duration>, arrived: Instant) {
-        let answer = match clock {
-            Some(time) => {
-                Answer { clock: Reading { time, at: arrived }, delay: arrived.saturating_duration_since(self.own.at) }
-            }
-            None => Answer { clock: self.own, delay: Duration::ZERO },
-        };
-        self.answers.insert(voter, answer);
+    /// Notes an answer that has `arrived`, with the `time` of the voter's clock.
+    pub(crate) fn note(&mut self, voter: NodeId, time: Duration, arrived: Instant) {
+        let delay = arrived.saturating_duration_since(self.own.at);
+        self.answers.insert(voter, Answer { clock: Reading { time, at: arrived }, delay });
     }
 
     pub(crate) fn has_majority(&self) -> bool {

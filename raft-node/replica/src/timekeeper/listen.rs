@@ -74,11 +74,12 @@ async fn ask_voters(router: &Router, shared: &Shared, members: &Membership) -> R
     round
 }
 
-/// Asks until the voter answers. Returns the voter, and its clock if it tells one.
-async fn ask(router: &Router, shared: &Shared, members: &Membership, voter: NodeId) -> (NodeId, Option<Duration>) {
+/// Asks until the voter tells its clock, which it does not while its application does without the agreed time.
+async fn ask(router: &Router, shared: &Shared, members: &Membership, voter: NodeId) -> (NodeId, Duration) {
     loop {
         match status_of(router, shared, members, voter).await {
-            Ok(found) => return (voter, status::clock(&found)),
+            Ok(found) if let Some(clock) = status::clock(&found) => return (voter, clock),
+            Ok(_) => tracing::debug!(%voter, "a voter does not use the agreed time"),
             Err(why) => tracing::debug!(%voter, why, "a voter does not tell its clock"),
         }
         sleep(LONGEST_PAUSE).await;

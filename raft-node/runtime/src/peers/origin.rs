@@ -5,7 +5,7 @@
 //! not let its core see them, and answers with a refusal.
 //!
 //! The mark travels in the upper half of the [epoch](raft_core::AppendEntries::epoch). Every transport carries that
-//! field, and a follower of version 0.3.0 echoes it unread, whereas it could not decode a new field or message.
+//! field.
 //!
 //! A founder has the founders from its storage. For nodes that join, the leader writes them into the membership, with
 //! the first change that it makes anyway.
@@ -25,8 +25,7 @@ const COUNTER: u64 = 0xFFFF_FFFF;
 const CHECKSUM: u64 = 0x7FFF_FFFF << 32;
 /// The bit that says that the leader is one of the founders.
 const FROM_FOUNDER: u64 = 1 << 63;
-/// The epoch of an [`AppendReject`] that refuses a leader of another group. No follower has it, so a leader of version
-/// 0.3.0 ignores the message.
+/// The epoch of an [`AppendReject`] that refuses a leader of another group. No follower has it.
 const REFUSAL: u64 = u64::MAX;
 
 /// What becomes of a message that has arrived.
@@ -238,7 +237,7 @@ mod tests {
         Origin::new(NodeId(own), GroupId::FIRST, ids(pinned), &membership(members, logged), false)
     }
 
-    /// A heartbeat of node 1 to node 4, as version 0.3.0 sends it.
+    /// A heartbeat of node 1 to node 4, without a mark.
     fn unmarked() -> Envelope {
         let heartbeat = Heartbeat { epoch: 7, commit: LogIndex::ZERO, round: None, needed_after: LogIndex::ZERO };
         Envelope { from: NodeId(1), to: NodeId(4), term: Term(2), body: Message::Heartbeat(heartbeat) }

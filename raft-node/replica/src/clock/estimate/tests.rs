@@ -41,7 +41,7 @@ impl Node {
         let mut round = Round::new(NodeId(1), self.own(), &voters);
         for (id, error) in (2..).zip(others) {
             if let Some(error) = error {
-                round.note(NodeId(id), Some(self.time_with(*error)), self.monotonic);
+                round.note(NodeId(id), self.time_with(*error), self.monotonic);
             }
         }
         round
@@ -112,7 +112,7 @@ fn a_learners_clock_does_not_count() {
     let mut node = Node::with_error(DAY);
     let mut round = Round::new(NodeId(1), node.own(), &Membership::of_voters([NodeId(2)]));
     assert!(!round.has_majority());
-    round.note(NodeId(2), Some(node.true_time), node.monotonic);
+    round.note(NodeId(2), node.true_time, node.monotonic);
     node.estimate.hear(&round, node.monotonic);
     assert_eq!(node.stamp_error(), Some(0));
 }
@@ -125,21 +125,11 @@ fn while_the_voters_change_a_majority_of_each_set_counts() {
     let members: Membership = rmp_serde::from_slice(&rmp_serde::to_vec(&lists).unwrap()).unwrap();
     let mut node = Node::with_error(DAY);
     let mut round = Round::new(NodeId(1), node.own(), &members);
-    round.note(NodeId(2), Some(node.time_with(DAY)), node.monotonic);
+    round.note(NodeId(2), node.time_with(DAY), node.monotonic);
     assert!(!round.has_majority());
-    round.note(NodeId(4), Some(node.true_time), node.monotonic);
+    round.note(NodeId(4), node.true_time, node.monotonic);
     node.estimate.hear(&round, node.monotonic);
     assert_eq!(node.stamp_error(), Some(0));
-}
-
-#[test]
-fn a_voter_that_tells_no_clock_agrees() {
-    let mut node = Node::with_error(DAY);
-    let mut round = node.round(&[None, None]);
-    round.note(NodeId(2), None, node.monotonic);
-    assert!(round.is_decided(node.monotonic));
-    assert_eq!(node.estimate.hear(&round, node.monotonic), Some(Standing::Right));
-    assert_eq!(node.stamp_error(), Some(DAY));
 }
 
 #[test]
@@ -180,8 +170,8 @@ fn slow_answers_do_not_set_the_time_back() {
     fn hear_slowly(node: &mut Node) {
         let (mut round, read) = (node.round(&[None, None]), node.true_time);
         node.wait(2 * SECOND);
-        round.note(NodeId(2), Some(read), node.monotonic);
-        round.note(NodeId(3), Some(read), node.monotonic);
+        round.note(NodeId(2), read, node.monotonic);
+        round.note(NodeId(3), read, node.monotonic);
         node.estimate.hear(&round, node.monotonic);
     }
 
