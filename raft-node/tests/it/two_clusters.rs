@@ -102,7 +102,7 @@ async fn a_node_is_not_recovered_while_a_survivor_has_more() {
     cluster.kill(leader);
     fs::remove_dir_all(cluster.file(leader, "data")).expect("removed");
     let (is_done, text) = run(&cluster, behind, "recover", "--force");
-    let named = format!("node {newer} at {} has committed entries that this node lacks", cluster.address(newer));
+    let named = format!("node {newer} at {} has entries that this node lacks", cluster.address(newer));
     assert!(!is_done && text.contains(&named), "{text}");
 
     cluster.terminate(newer);

@@ -259,15 +259,13 @@ pub fn recovery(own: NodeId, others: &[NodeStatus]) -> Recovery {
     if others.iter().any(may_get_leader) { Recovery::Undecided } else { Recovery::Allowed }
 }
 
-/// The survivor among the `others` that knows of the most committed entries which the node `own` lacks, if any does.
-pub fn newer_survivor<'a>(own: &Status, others: &'a [NodeStatus]) -> Option<&'a NodeStatus> {
-    let LogId { term, index } = own.last_log;
-    let knows_more = |other: &&NodeStatus| {
-        // The end of the own log may be from a leader that has lost its term, and may differ from what was committed.
-        let has_later_term = other.metrics.get(LAST_TERM).is_some_and(|last| *last > term.0);
-        other.commit_index > index.0 || has_later_term && other.commit_index > own.applied_index.0
-    };
-    others.iter().filter(knows_more).max_by_key(|other| other.commit_index)
+/// The best survivor among the `others`, if its log is more up to date than one that ends with `own` (Raft paper, section
+/// 5.4.1).
+///
+/// Commit indices decide nothing: a follower learns only later that an entry in its log was acknowledged.
+pub fn newer_survivor(own: LogId, others: &[NodeStatus]) -> Option<&NodeStatus> {
+    let last = |other: &NodeStatus| (other.metrics.get(LAST_TERM).copied().unwrap_or(0), other.last_index);
+    others.iter().max_by_key(|other| last(other)).filter(|best| last(best) > (own.term.0, own.index.0))
 }
 
 /// The member of the cluster of `own` that has gone on from a later recovery or restore, if one is among the `foreign`

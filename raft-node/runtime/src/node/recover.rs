@@ -129,8 +129,8 @@ impl Survivor {
     /// [`Fatal::RecoveredElsewhere`](crate::Fatal::RecoveredElsewhere), even if they are a majority.
     ///
     /// # Errors
-    /// [`StartError::Conflict`] if the cluster has a leader, another member has been recovered, or a node has committed
-    /// entries that this one lacks: nothing was changed. After [`StartError::Storage`] it is not known whether the write has
+    /// [`StartError::Conflict`] if the cluster has a leader, another member has been recovered, or a node's log is
+    /// more up to date than this one's: nothing was changed. After [`StartError::Storage`] it is not known whether the write has
     /// taken effect: make another [`Survivor`], and look. After [`StartError::RecoveryFailed`] repeat the recovery.
     pub fn recover(mut self) -> Result<(), StartError> {
         if let Some(surveyor) = &self.surveyor {

@@ -87,8 +87,8 @@ impl Surveyor {
         if let Some(successor) = rules::successor(own, &survey.foreign) {
             return Err(self.conflict(ConflictKind::GoesOn, successor, &survey));
         }
-        if let Some(newer) = rules::newer_survivor(own, &survey.answers) {
-            return Err(self.conflict(ConflictKind::HasMore(LogIndex(newer.commit_index)), newer, &survey));
+        if let Some(newer) = rules::newer_survivor(own.last_log, &survey.answers) {
+            return Err(self.conflict(ConflictKind::HasMore(LogIndex(newer.last_index)), newer, &survey));
         }
         if founding.is_none() && own.membership.members().len() > 1 {
             tracing::warn!(

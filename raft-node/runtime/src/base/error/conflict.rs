@@ -21,7 +21,7 @@ pub enum ConflictKind {
     Leads,
     /// It has been recovered or restored already, and goes on in place of that cluster.
     GoesOn,
-    /// It knows the entries up to this index to be committed, and the node that was to be recovered lacks some of them.
+    /// Its log ends at this index, and is more up to date than that of the node that was to be recovered.
     HasMore(LogIndex),
     /// It leads a cluster that has or had a member at the address of the node that was to be restored.
     LeadsOriginal,
@@ -42,8 +42,8 @@ impl Conflict {
                  changed. Add this node to that cluster with an empty data directory, or stop that cluster first"
             ),
             ConflictKind::HasMore(index) => format!(
-                "{other} has committed entries that this node lacks, up to entry {index}, so nothing was changed. Stop \
-                 that node, and recover it instead. If you recover this node while that one is stopped, those writes are lost"
+                "{other} has entries that this node lacks, up to entry {index}, so nothing was changed. Stop that \
+                 node, and recover it instead. If you recover this node while that one is stopped, those writes are lost"
             ),
             ConflictKind::LeadsOriginal => format!(
                 "{other} leads a cluster that has or had a member at this node's address, so nothing was restored: \

@@ -247,20 +247,21 @@ fn a_node_is_recovered_only_if_the_others_have_no_leader_and_can_elect_none() {
 }
 
 #[test]
-fn a_survivor_is_newer_if_it_knows_of_committed_entries_that_this_node_lacks() {
-    let survivor = |last_term, last_index, commit_index| {
+fn the_best_survivor_has_the_highest_last_term_and_then_index() {
+    let survivor = |node, last_term, last_index, commit_index| {
         let metrics = [(LAST_TERM.to_owned(), last_term)].into();
-        [NodeStatus { last_index, commit_index, metrics, ..other(1, None, &[1, 2, 3]) }]
+        NodeStatus { last_index, commit_index, metrics, ..other(node, None, &[1, 2, 3]) }
     };
-    let own = Status { applied_index: LogIndex(4), ..own(2, 7) };
     for (case, others, expected) in [
-        ("it has more", survivor(2, 9, 8), true),
-        ("it has the same", survivor(2, 7, 7), false),
-        ("it has more that is not known to be committed", survivor(2, 9, 7), false),
-        ("the own log ends with entries that were replaced", survivor(3, 6, 6), true),
-        ("it has only begun a later term", survivor(3, 5, 4), false),
+        ("it has more", vec![survivor(1, 2, 9, 8)], Some(1)),
+        ("it has the same", vec![survivor(1, 2, 7, 7)], None),
+        ("it has more that it does not know to be committed", vec![survivor(1, 2, 9, 4)], Some(1)),
+        ("a shorter log that ends in a later term", vec![survivor(1, 3, 5, 4)], Some(1)),
+        ("a longer log that ends in an earlier term", vec![survivor(1, 1, 9, 4)], None),
+        ("two have more", vec![survivor(1, 2, 8, 8), survivor(2, 2, 9, 4)], Some(2)),
     ] {
-        assert_eq!(newer_survivor(&own, &others).is_some(), expected, "{case}");
+        let best = newer_survivor(LogId::new(Term(2), LogIndex(7)), &others);
+        assert_eq!(best.map(|best| best.node.0), expected, "{case}");
     }
 }
 
