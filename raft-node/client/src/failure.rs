@@ -15,7 +15,7 @@ const APART: Duration = Duration::from_millis(250);
 /// clients may be too many for it, or have the same expired certificate.
 const DOUBLINGS: u32 = 3;
 /// A TLS alert (RFC 8446, section 6.2).
-const NO_APPLICATION_PROTOCOL: u8 = 120;
+pub(crate) const NO_APPLICATION_PROTOCOL: u8 = 120;
 
 /// Why a node was not reached.
 pub(crate) struct Miss {

@@ -14,6 +14,8 @@ use tokio::time::{Instant, timeout_at};
 use crate::link::Link;
 use crate::nodes::Nodes;
 use crate::peer_links::PeerLinks;
+pub use crate::probe::Probed;
+use crate::probe::probe;
 use crate::search::Attempt;
 use crate::span::Span;
 use crate::{Client, Error, Inner};
@@ -63,6 +65,19 @@ impl Dialler {
     /// As for `forwarder`.
     pub fn forwarder_over(&self, reports: Reports) -> Result<Forwarder, Error> {
         self.make(Some(PeerLinks::new(reports, SILENCE)))
+    }
+
+    /// Asks the `node` at `address` for its status, on a connection of its own. Waits for `limit` at most for that
+    /// connection, and as long for the answer. Must be called within a tokio runtime.
+    ///
+    /// # Errors
+    /// [`Error::Config`]: there is no socket to be had.
+    pub async fn probe(&self, node: NodeId, address: &str, limit: Duration) -> Result<Probed, Error> {
+        let (tls, founding) = (self.tls.borrow().clone(), *self.founding.borrow());
+        let mut settings = self.settings.clone();
+        settings.limits.handshake_timeout = settings.limits.handshake_timeout.min(limit);
+        let endpoint = ClientEndpoint::of_node(&tls, settings).map_err(|error| Error::Config(error.to_string()))?;
+        Ok(probe(&endpoint.stating(founding), node, address, limit).await)
     }
 
     fn make(&self, peers: Option<Arc<PeerLinks>>) -> Result<Forwarder, Error> {

@@ -70,6 +70,7 @@ mod nodes;
 mod patient;
 mod peer_links;
 mod pending;
+mod probe;
 mod reach;
 mod readers;
 mod search;
@@ -95,7 +96,7 @@ pub use config::ClientConfig;
 pub use discovery::NotFound;
 pub use error::{Complaints, Error, Missing};
 #[doc(hidden)]
-pub use forward::{Dialler, Forwarder, NoResponse};
+pub use forward::{Dialler, Forwarder, NoResponse, Probed};
 pub use kv::{CasOutcome, KeyValue, Page, Versioned};
 pub use raft_node_api::{Consistency, MemberInfo, protocol};
 

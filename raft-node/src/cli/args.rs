@@ -71,6 +71,16 @@ pub(super) struct RecoverArgs {
     /// Switch authentication off, as after the password of root was lost. Users and roles stay
     #[arg(long)]
     pub(super) disable_auth: bool,
+    #[command(flatten)]
+    pub(super) others: OtherNodesArgs,
+}
+
+#[derive(Debug, Args)]
+pub(super) struct OtherNodesArgs {
+    /// Go on although other nodes cannot be asked, as with an expired certificate. If one of them is a member that still
+    /// runs, writes are lost
+    #[arg(long)]
+    pub(super) assume_lost: bool,
 }
 
 #[derive(Debug, Args)]
@@ -91,6 +101,8 @@ pub(super) struct RestoreArgs {
     pub(super) engine: Option<EngineName>,
     #[command(flatten)]
     pub(super) bump: bump::RevisionArgs,
+    #[command(flatten)]
+    pub(super) others: OtherNodesArgs,
 }
 
 #[derive(Debug, Subcommand)]

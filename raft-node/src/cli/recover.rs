@@ -45,7 +45,7 @@ pub(super) fn run(args: &RecoverArgs) -> Result<Done> {
     let is_needed = !is_alone || loses_learners || is_bumped || args.disable_auth || survivor::is_interrupted(&config);
     let mut revision = None;
     if args.force {
-        check_recovery(&config, &survivor)?;
+        check_recovery(&config, &survivor, args.others.assume_lost)?;
         Repair::forget(&config.data_dir, &config.cluster, id)
             .context("cannot give up the repair that was under way")?;
         let mut commands = Vec::new();

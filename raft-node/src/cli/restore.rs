@@ -18,7 +18,7 @@ use super::progress::{Progress, SNAPSHOT};
 use super::{BackupArgs, Done, RestoreArgs, offline, output};
 use crate::daemon::{check_restore, refuse_etcd_data, stopped};
 
-pub(super) fn run(RestoreArgs { backup: args, engine, bump }: &RestoreArgs) -> Result<Done> {
+pub(super) fn run(RestoreArgs { backup: args, engine, bump, others }: &RestoreArgs) -> Result<Done> {
     offline::prepare(&args.node)?;
     let mut config = offline::config(&args.node, "ReplicaBuilder::restore")?;
     config.engine = engine.map(Into::into).or(config.engine);
@@ -26,7 +26,7 @@ pub(super) fn run(RestoreArgs { backup: args, engine, bump }: &RestoreArgs) -> R
     refuse_etcd_data(&config)?;
     // The restore itself refuses a node that runs, and says so.
     if !stopped::is_running(&config.data_dir) {
-        check_restore(&config, &members_in(&args.file))?;
+        check_restore(&config, &members_in(&args.file), others.assume_lost)?;
     }
     let steps = [(name(args), "reading the backup"), (SNAPSHOT, "loading the state")];
     let (backup, stored) = Progress::new(args.node.json).of_reading(&steps, || {

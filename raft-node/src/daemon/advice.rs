@@ -57,6 +57,10 @@ impl Advice for Native {
         "`raft-node recover`"
     }
 
+    fn assume_lost(&self) -> &'static str {
+        "add --assume-lost"
+    }
+
     fn verify(&self) -> &'static str {
         "`raft-node verify`"
     }
@@ -108,6 +112,10 @@ impl Advice for AsEtcd {
 
     fn recover(&self) -> &'static str {
         "`--force-new-cluster`"
+    }
+
+    fn assume_lost(&self) -> &'static str {
+        "set RAFT_NODE_ASSUME_LOST=true for this start"
     }
 
     fn start_unrecovered(&self) -> &'static str {

@@ -10,17 +10,17 @@ use super::advice;
 use super::certificates::Certificates;
 use super::errors::told;
 
-/// See [`Surveyor::check_recovery`].
-pub(crate) fn check_recovery(config: &NodeConfig, survivor: &Survivor) -> Result<(), Conflict> {
-    surveyor(config).check_recovery(survivor.status(), survivor.founding().id())
+/// See [`Surveyor::check_recovery`] and [`Surveyor::assumes_lost`].
+pub(crate) fn check_recovery(config: &NodeConfig, survivor: &Survivor, assumes_lost: bool) -> Result<(), Conflict> {
+    surveyor(config, assumes_lost).check_recovery(survivor.status(), survivor.founding().id())
 }
 
-/// See [`Surveyor::check_restore`].
-pub(crate) fn check_restore(config: &NodeConfig, in_backup: &Membership) -> Result<(), Conflict> {
-    surveyor(config).check_restore(in_backup)
+/// See [`Surveyor::check_restore`] and [`Surveyor::assumes_lost`].
+pub(crate) fn check_restore(config: &NodeConfig, in_backup: &Membership, assumes_lost: bool) -> Result<(), Conflict> {
+    surveyor(config, assumes_lost).check_restore(in_backup)
 }
 
-fn surveyor(config: &NodeConfig) -> Surveyor {
+fn surveyor(config: &NodeConfig, assumes_lost: bool) -> Surveyor {
     let certificates = Certificates::load(config, None).map_err(|error| told(&error));
     Surveyor {
         id: config.id,
@@ -28,6 +28,7 @@ fn surveyor(config: &NodeConfig) -> Surveyor {
         listen: Some(config.listen),
         election_timeout: config.raft.election_timeout,
         dialler: certificates.map(|it| Dialler::new(config.net_settings(), it.current().borrow().clone())),
+        assumes_lost,
         advice: advice::of(config),
     }
 }

@@ -154,6 +154,8 @@ pub struct DropIn {
     pub joins: bool,
     /// Whether it is to go on as the only member.
     pub forces_new_cluster: bool,
+    /// Whether it does that although other members cannot be asked.
+    pub assumes_lost: bool,
     /// Whether etcd's data are converted even if they have keys of the API v2, which stay behind.
     pub leaves_out_v2_keys: bool,
     /// Whether its first start has begun a cluster without data and without others. That may be after the loss of its disk.

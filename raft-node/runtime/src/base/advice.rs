@@ -76,6 +76,11 @@ pub trait Advice: Sync {
         "`Builder::survivor`"
     }
 
+    /// How a recovery or a restore goes ahead although other nodes cannot be asked.
+    fn assume_lost(&self) -> &'static str {
+        "call `force(true)` on the builder"
+    }
+
     /// How a node is started whose recovery was refused.
     fn start_unrecovered(&self) -> &'static str {
         "start this node as it is"

@@ -53,7 +53,7 @@ pub(crate) fn at_start(stored: Record, log: Log) -> Record {
     }
     if let Some(next) = record.next.take().filter(|next| log.id == Some(*next)) {
         record.recovered_from.extend(record.id.replace(next));
-        // A flag that is left in a node's settings recovers it at each start, so the oldest ids still have members.
+        // The oldest ids are those of the original cluster, whose members may yet return.
         if record.recovered_from.len() > MOST_RECOVERIES {
             record.recovered_from.remove(MOST_RECOVERIES / 2);
         }
@@ -273,6 +273,34 @@ pub fn newer_survivor(own: LogId, others: &[NodeStatus]) -> Option<&NodeStatus> 
 pub fn successor<'a>(own: &Status, foreign: &'a [NodeStatus]) -> Option<&'a NodeStatus> {
     let is_later = |other: &NodeStatus| Term(other.term).is_after_recovery() && Term(other.term) > own.current_term;
     foreign.iter().find(|other| own.membership.contains(other.node) && is_later(other))
+}
+
+/// The node among the `others` that rules out a restore: it has data of a cluster that has or had a member at the address
+/// of the node that is to be restored. A leader is preferred. `was_member` is whether the backup has a member there.
+pub fn original(others: &[NodeStatus], was_member: bool, is_own_address: impl Fn(&str) -> bool) -> Option<&NodeStatus> {
+    let has_member_here = |other: &NodeStatus| other.members.values().any(|member| is_own_address(&member.address));
+    let originals = others.iter().filter(|other| other.last_index > 0 && (was_member || has_member_here(other)));
+    originals.max_by_key(|other| other.is_leader())
+}
+
+/// What is to be done with a stopped node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Intent {
+    /// It is to go on alone with its own data.
+    Recovery,
+    /// It is to begin a cluster from a backup.
+    Restore {
+        /// Whether the backup has a member at the node's address.
+        was_member: bool,
+    },
+}
+
+/// Whether another node rules the `intent` out, if it may be alive and its status is not to be had. `is_listed` is whether
+/// the settings have that node among the peers.
+///
+/// Such a node may lead. Only a drill can do without it: a restore at an address of its own, with peers of its own.
+pub fn must_be_asked(intent: Intent, is_listed: bool) -> bool {
+    is_listed || intent != Intent::Restore { was_member: false }
 }
 
 /// Whether a node has been removed, by the statuses of the `others` in its cluster.

@@ -78,7 +78,7 @@ impl<M: StateMachine> Builder<M> {
     }
 
     /// Whether a [recovery](crate::Survivor::recover) or a [restore](Self::restore) goes ahead without asking the other
-    /// nodes. Off by default.
+    /// nodes. Off by default. A builder without a certificate cannot ask, and so needs this if there are other members.
     ///
     /// Beside a cluster that works, both sides then acknowledge writes until they meet, and one side's writes are lost.
     pub fn force(mut self, force: bool) -> Self {
@@ -259,6 +259,7 @@ impl<M: StateMachine> Builder<M> {
             listen: self.start.listen,
             election_timeout,
             dialler: self.start.dialler().map_err(|_| "the builder has no certificate".to_owned()),
+            assumes_lost: false,
             advice: self.start.advice,
         }))
     }

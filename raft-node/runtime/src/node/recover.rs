@@ -119,7 +119,8 @@ impl Survivor {
     ///
     /// First the builder's peers and the members are asked, with its certificate and network settings, unless the
     /// recovery is [forced](Builder::force). That blocks the calling thread: for 2 s if a node does not answer, and up to
-    /// ten election timeouts more while the others may elect a leader. A node that does not answer counts as lost.
+    /// ten election timeouts more while the others may elect a leader. A node that is silent counts as lost, and
+    /// one that refuses the handshake does not.
     ///
     /// When the node is started the next time, it leads, and its whole log counts as committed. Then others can be
     /// added. Its term comes from the clock, and is above the terms of the others and of earlier recoveries.
@@ -129,8 +130,9 @@ impl Survivor {
     /// [`Fatal::RecoveredElsewhere`](crate::Fatal::RecoveredElsewhere), even if they are a majority.
     ///
     /// # Errors
-    /// [`StartError::Conflict`] if the cluster has a leader, another member has been recovered, or a node's log is
-    /// more up to date than this one's: nothing was changed. After [`StartError::Storage`] it is not known whether the write has
+    /// [`StartError::Conflict`] if the cluster has a leader, another member has been recovered, a node's log is
+    /// more up to date than this one's, or a node cannot be asked: nothing was changed.
+    /// After [`StartError::Storage`] it is not known whether the write has
     /// taken effect: make another [`Survivor`], and look. After [`StartError::RecoveryFailed`] repeat the recovery.
     pub fn recover(mut self) -> Result<(), StartError> {
         if let Some(surveyor) = &self.surveyor {
@@ -265,7 +267,7 @@ impl<M: StateMachine> Builder<M> {
     ///
     /// This is for when a majority of the voters is lost for good. Needs the identity, the data directory, and all
     /// other settings with which the node is started. Without a certificate, the [recovery](Survivor::recover) cannot ask
-    /// the other nodes, and logs a warning.
+    /// the other nodes, and must be [forced](Self::force).
     ///
     /// The state machine is restored from a snapshot if a start would do that. It is also restored from a snapshot that
     /// was received completely and ends beyond the log, since there is no leader to send it again. As at a start,
@@ -426,7 +428,7 @@ pub(crate) mod tests {
     }
 
     fn survivor(dir: &Path, engine: Engine) -> Result<Survivor, StartError> {
-        let builder = Raft::builder(Applied(4)).identity(NodeId(3), "test").data_dir(dir);
+        let builder = Raft::builder(Applied(4)).identity(NodeId(3), "test").data_dir(dir).force(true);
         builder.peers([(NodeId(3), "host-3:7000".to_owned())]).storage_options(options(engine)).survivor()
     }
 
@@ -499,6 +501,16 @@ pub(crate) mod tests {
         }
     }
 
+    #[test]
+    fn a_builder_that_cannot_ask_the_other_members_recovers_only_if_it_is_forced() {
+        let (dir, ids) = (tempfile::tempdir().unwrap(), [1, 2, 3].map(NodeId));
+        fill(&mut open(dir.path(), Engine::Journal), &ids, &Membership::of_voters(ids));
+        let builder = || Raft::builder(Applied(4)).identity(NodeId(3), "test").data_dir(dir.path());
+        let refused = builder().survivor().unwrap().recover();
+        std::assert_matches!(refused, Err(StartError::Conflict(it)) if it.kind() == crate::ConflictKind::CannotAsk);
+        assert!(!builder().survivor().unwrap().is_alone());
+    }
+
     /// A state machine with durable state, which can be restored from a snapshot.
     pub(crate) struct Restorable(pub(crate) Applied, pub(crate) Option<SnapshotMeta>);
 
@@ -543,7 +555,7 @@ pub(crate) mod tests {
         snapshots().make(meta.clone(), |file| file.write_all(b"state")).unwrap();
         let survivor = |machine: Restorable| {
             let builder = Raft::builder(machine).identity(NodeId(3), "test").data_dir(dir.path());
-            builder.storage_options(options(Engine::Journal)).survivor().unwrap()
+            builder.storage_options(options(Engine::Journal)).force(true).survivor().unwrap()
         };
         let last = survivor(Restorable(Applied(4), None));
         assert_eq!((last.status().applied_index, last.status().last_log), (LogIndex(50), meta.last));

@@ -45,6 +45,9 @@ const TAKEN: [&str; 18] = [
     "TLS_",
 ];
 
+/// The variable that lets `--force-new-cluster` go on although other members cannot be asked. etcd has no such flag.
+const ASSUME_LOST: &str = "RAFT_NODE_ASSUME_LOST";
+
 #[derive(Debug)]
 pub(crate) struct Translated {
     /// It has `drop_in` and `etcd`.
@@ -109,6 +112,7 @@ pub(crate) fn translate(given: &Given, environment: &[(OsString, OsString)]) -> 
             _ => return Err(given.invalid("initial-cluster-state", "must be new or existing")),
         },
         forces_new_cluster: given.is_on("force-new-cluster"),
+        assumes_lost: assumes_lost(environment)?,
         leaves_out_v2_keys: matches!(given.text("v2-deprecation"), "write-only-skip-check" | "write-only-drop-data"),
         has_begun_alone: false,
         peer_trust: tls::for_peers(given, has_tls, environment, &mut warnings)?,
@@ -138,10 +142,20 @@ pub(crate) fn translate(given: &Given, environment: &[(OsString, OsString)]) -> 
     })
 }
 
+fn assumes_lost(environment: &[(OsString, OsString)]) -> Result<bool> {
+    let Some((_, value)) = environment.iter().find(|(name, _)| name == ASSUME_LOST) else { return Ok(false) };
+    match value.to_string_lossy().trim().to_ascii_lowercase().as_str() {
+        "true" | "1" => Ok(true),
+        "false" | "0" | "" => Ok(false),
+        _ => bail!("{ASSUME_LOST} must be true or false"),
+    }
+}
+
 fn variables(environment: &[(OsString, OsString)]) -> Result<Variables> {
     let own = environment
         .iter()
-        .filter(|(name, value)| !value.is_empty() && !name.to_string_lossy().starts_with(PEER_SECRET));
+        .filter(|(name, value)| !value.is_empty() && !name.to_string_lossy().starts_with(PEER_SECRET))
+        .filter(|(name, _)| name != ASSUME_LOST);
     for name in own.clone().filter_map(|(name, _)| name.to_str()?.strip_prefix("RAFT_NODE_")) {
         if TAKEN.iter().any(|taken| name == *taken || taken.ends_with('_') && name.starts_with(taken)) {
             bail!(

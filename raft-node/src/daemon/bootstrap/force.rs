@@ -17,7 +17,8 @@ pub(super) fn new_cluster(config: &NodeConfig) -> Result<bool> {
     if survivor.status().last_log.index == LogIndex::ZERO {
         bail!("--force-new-cluster: this member remembers nothing, so there is nothing to begin with");
     }
-    check_recovery(config, &survivor).context("--force-new-cluster is refused")?;
+    let assumes_lost = config.drop_in.as_ref().is_some_and(|drop_in| drop_in.assumes_lost);
+    check_recovery(config, &survivor, assumes_lost).context("--force-new-cluster is refused")?;
     Repair::forget(&config.data_dir, &config.cluster, config.id)
         .context("cannot give up the repair that was under way")?;
     if let Some(shortfall) = survivor.shortfall() {

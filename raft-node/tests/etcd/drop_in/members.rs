@@ -161,6 +161,25 @@ async fn force_new_cluster_is_refused_beside_a_majority() {
 }
 
 #[tokio::test]
+async fn force_new_cluster_with_another_secret_needs_an_override_beside_members_that_run() {
+    let (folder, all @ [one, _, _]) = (Folder::new(), &members());
+    let [first, _two, _three] = found(&folder, all).await;
+    drop(first);
+    let forced = || {
+        let mut command = one.command(&folder, "--force-new-cluster");
+        command.env("RAFT_NODE_PEER_SECRET", "another secret of at least 32 characters");
+        command
+    };
+    let mut refused = folder.spawn(forced());
+    assert_eq!(refused.exit_code().await, Some(1));
+    assert!(refused.output().contains("RAFT_NODE_ASSUME_LOST"));
+    let mut overridden = forced();
+    overridden.env("RAFT_NODE_ASSUME_LOST", "true");
+    let _alone = folder.spawn(overridden);
+    one.ready().await;
+}
+
+#[tokio::test]
 async fn a_damaged_member_repairs_itself_and_the_members_are_compared_and_shown() {
     let (folder, all @ [one, _, three]) = (Folder::new(), &members());
     let [_one, _two, third] = found(&folder, all).await;

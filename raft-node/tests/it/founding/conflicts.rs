@@ -74,6 +74,40 @@ async fn only_the_survivor_with_the_most_entries_is_recovered_and_only_one() {
     stop([one]).await;
 }
 
+#[tokio::test]
+async fn a_node_that_is_refused_overrides_nobody_and_a_drill_needs_no_answer() {
+    let site = Site::new(4);
+    let [one, two, three] = found(&site).await;
+    let backup = site.dir.path().join("backup");
+    three.back_up(&backup).await.unwrap();
+    stop([three]).await;
+    let of_other_ca = |id, voters| builder(&site, id, voters).tls(Site::new(0).node_tls(id));
+
+    let recovered = of_other_ca(3, ALL).survivor_async().await.unwrap().recover_async().await;
+    assert_eq!(conflict(recovered).0, ConflictKind::Refuses);
+    wipe(&site, &[3]);
+    assert_eq!(conflict(of_other_ca(3, &[3]).restore_async(&backup).await).0, ConflictKind::Refuses);
+    of_other_ca(4, &[4]).restore_async(&backup).await.unwrap();
+    stop([one, two]).await;
+}
+
+#[tokio::test]
+async fn a_restore_is_refused_beside_a_survivor_without_a_leader() {
+    let site = Site::new(3);
+    let [one, two, three] = found(&site).await;
+    let backup = site.dir.path().join("backup");
+    one.back_up(&backup).await.unwrap();
+    one.submit("new".into()).await.unwrap();
+    stop([one, two, three]).await;
+    wipe(&site, &[2, 3]);
+
+    let one = start(&site, 1, ALL).await;
+    let restore = async || builder(&site, 3, ALL).restore_async(&backup).await;
+    assert_eq!(conflict(restore().await), (ConflictKind::HasOriginal, NodeId(1)));
+    stop([one]).await;
+    restore().await.unwrap();
+}
+
 /// Such nodes have no service for clients, and take no forwarded requests.
 #[tokio::test]
 async fn the_leader_of_a_cluster_from_raft_builder_is_found_too() {

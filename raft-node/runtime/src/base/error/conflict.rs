@@ -4,7 +4,7 @@ use raft_core::{LogIndex, NodeId};
 
 use crate::base::advice::Advice;
 
-/// Another node has answered in a way that rules out a recovery or a restore. The message says what to do instead.
+/// Another node rules out a recovery or a restore, by its answer or because it cannot be asked. The message says what to do.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{message}")]
 pub struct Conflict {
@@ -25,12 +25,25 @@ pub enum ConflictKind {
     HasMore(LogIndex),
     /// It leads a cluster that has or had a member at the address of the node that was to be restored.
     LeadsOriginal,
+    /// It has data of such a cluster, and does not lead it.
+    HasOriginal,
+    /// It is alive, and has not told its status. As a rule, one of the two nodes refuses the other's certificate.
+    Refuses,
+    /// Nothing: the node that was to be recovered or restored can call no other, as without a valid certificate.
+    CannotAsk,
 }
 
 impl Conflict {
-    /// The node `own` is refused because of the `node` at `address`.
-    pub(crate) fn new(kind: ConflictKind, node: NodeId, address: &str, own: NodeId, advice: &dyn Advice) -> Self {
+    /// The node `own` is refused because of the `node` at `address`. `why` is the reason for which that has told no status.
+    pub(crate) fn new(
+        kind: ConflictKind,
+        (node, address): (NodeId, &str),
+        why: &str,
+        own: NodeId,
+        advice: &dyn Advice,
+    ) -> Self {
         let other = format!("{} at {}", advice.name(node), raft_net::harmless(address));
+        let why = raft_net::harmless(why);
         let message = match kind {
             ConflictKind::Leads => format!(
                 "{other} leads this cluster, so nothing was changed. A recovery is for a cluster that has lost its \
@@ -50,6 +63,22 @@ impl Conflict {
                  clients would reach both clusters. To go back to the backup, stop all members first. To give this node \
                  the cluster's data, {}. For a drill, give the node an address of its own",
                 advice.fill_empty(own)
+            ),
+            ConflictKind::HasOriginal => format!(
+                "{other} has data of a cluster that has or had a member at this node's address, so nothing was restored: \
+                 they may be newer than the backup. To keep them, recover that node with {}. To go back to the backup, \
+                 stop all members first",
+                advice.recover()
+            ),
+            ConflictKind::Refuses => format!(
+                "{other} is alive and may have newer data, but has not told its status ({why}), so nothing was changed. \
+                 Fix the certificates or the secret, or stop that node. If it is no member of this cluster, {}",
+                advice.assume_lost()
+            ),
+            ConflictKind::CannotAsk => format!(
+                "this node cannot ask whether the other members are alive ({why}), so nothing was changed. Fix that, or \
+                 make sure that they are stopped, and {}",
+                advice.assume_lost()
             ),
         };
         Conflict { kind, node, message }

@@ -266,6 +266,33 @@ fn the_best_survivor_has_the_highest_last_term_and_then_index() {
 }
 
 #[test]
+fn a_restore_is_ruled_out_by_a_node_with_data_of_a_cluster_that_has_or_had_a_member_at_its_address() {
+    let (all, without_own) = ([1, 2, 3], [1, 2]);
+    for (case, others, was_member, expected) in [
+        ("a leader", vec![other(2, Some(2), &all), other(1, Some(2), &all)], false, Some(2)),
+        ("a survivor without a leader", vec![other(1, None, &all)], false, Some(1)),
+        ("the member was removed since the backup", vec![other(1, None, &without_own)], true, Some(1)),
+        ("a drill", vec![other(1, Some(1), &without_own)], false, None),
+        ("an emptied node", vec![NodeStatus { last_index: 0, ..other(1, None, &all) }], true, None),
+    ] {
+        let found = original(&others, was_member, |address| address == "host-3");
+        assert_eq!(found.map(|found| found.node.0), expected, "{case}");
+    }
+}
+
+#[test]
+fn only_a_drill_goes_on_beside_a_node_that_cannot_be_asked() {
+    for (case, intent, is_listed, expected) in [
+        ("a recovery", Intent::Recovery, false, true),
+        ("a restore at a member's address", Intent::Restore { was_member: true }, false, true),
+        ("a restore of a node that was added after the backup", Intent::Restore { was_member: false }, true, true),
+        ("a drill", Intent::Restore { was_member: false }, false, false),
+    ] {
+        assert_eq!(must_be_asked(intent, is_listed), expected, "{case}");
+    }
+}
+
+#[test]
 fn only_a_recent_leader_tells_a_member_of_its_removal() {
     let (leader, bound) = (other(1, Some(1), &[1, 2]), Stated::Bound(A));
     for (case, own, stated, other, expected) in [
