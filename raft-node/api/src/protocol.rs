@@ -10,9 +10,10 @@
 //!          5 member   group u64 LE | postcard [`MemberChange`], of 64 KiB at most
 //!          6 snapshot group u64 LE
 //!          7 backup   group u64 LE | id of the backup u64 LE | number of the piece u64 LE | u8: 1 if it may be stale (since 0.4.0)
+//!          8 bootstrap group u64 LE | u8: 1 for a dry run
 //! response 128 done           reply of the state machine, or a postcard [`NodeStatus`]; to a change of the membership, postcard: its index; after a
 //!                             transfer the leader's id u64 LE; after a snapshot the index of its last entry u64 LE;
-//!                             the bytes of a [`BackupPiece`]
+//!                             the bytes of a [`BackupPiece`]; to a bootstrap, postcard: the initial members' addresses by id
 //!          129 not leader     postcard: option of (node id, address)
 //!          130 busy           u32 LE: milliseconds after which to try again
 //!          131 too large      postcard: (size, limit)
@@ -77,6 +78,7 @@ const TRANSFER: u8 = 4;
 const MEMBER: u8 = 5;
 const SNAPSHOT: u8 = 6;
 const BACKUP: u8 = 7;
+const BOOTSTRAP: u8 = 8;
 const DONE: u8 = 128;
 const NOT_LEADER: u8 = 129;
 const BUSY: u8 = 130;
@@ -136,6 +138,14 @@ pub enum Request {
         group: GroupId,
         /// Which piece.
         piece: BackupPiece,
+    },
+    /// Bootstrap a cluster with the initial members in the node's settings, unless the node has a cluster. Only the program
+    /// `raft-node` does that; other nodes refuse.
+    Bootstrap {
+        /// Which group.
+        group: GroupId,
+        /// Only name the initial members, and change nothing.
+        is_dry_run: bool,
     },
 }
 
@@ -512,7 +522,7 @@ impl Frame {
     pub fn into_request(self) -> Result<Request, FrameError> {
         let Frame { kind, mut body, .. } = self;
         let too_short = |_| FrameError::TooShort(kind);
-        if !(WRITE..=BACKUP).contains(&kind) {
+        if !(WRITE..=BOOTSTRAP).contains(&kind) {
             return Err(FrameError::Kind(kind));
         }
         let group = GroupId(body.try_get_u64_le().map_err(too_short)?);
@@ -546,6 +556,10 @@ impl Frame {
                 let number = body.try_get_u64_le().map_err(too_short)?;
                 let [may_be_stale @ (0 | 1)] = body[..] else { return Err(FrameError::Body(kind)) };
                 Request::Backup { group, piece: BackupPiece { backup, number, may_be_stale: may_be_stale == 1 } }
+            }
+            BOOTSTRAP => {
+                let [is_dry_run @ (0 | 1)] = body[..] else { return Err(FrameError::Body(kind)) };
+                Request::Bootstrap { group, is_dry_run: is_dry_run == 1 }
             }
             STATUS if body.is_empty() => Request::Status { group },
             SNAPSHOT if body.is_empty() => Request::Snapshot { group },
@@ -597,6 +611,7 @@ impl Request {
             Request::Snapshot { .. } => "Snapshot",
             Request::Member { .. } => "Member",
             Request::Backup { .. } => "Backup",
+            Request::Bootstrap { .. } => "Bootstrap",
         }
     }
 
@@ -608,6 +623,7 @@ impl Request {
             | Request::Status { group }
             | Request::Snapshot { group }
             | Request::Backup { group, .. }
+            | Request::Bootstrap { group, .. }
             | Request::Transfer { group, .. }
             | Request::Member { group, .. } => *group,
         }
@@ -621,6 +637,7 @@ impl Request {
             | Request::Status { group }
             | Request::Snapshot { group }
             | Request::Backup { group, .. }
+            | Request::Bootstrap { group, .. }
             | Request::Transfer { group, .. }
             | Request::Member { group, .. } => *group = other,
         }
@@ -643,6 +660,9 @@ impl Request {
             Request::Backup { group, piece } => {
                 let numbers = [group.0, piece.backup, piece.number].map(u64::to_le_bytes);
                 frame(out, id, BACKUP, &[numbers.as_flattened(), &[piece.may_be_stale.into()]])
+            }
+            Request::Bootstrap { group, is_dry_run } => {
+                frame(out, id, BOOTSTRAP, &[&group.0.to_le_bytes(), &[u8::from(*is_dry_run)]])
             }
             Request::Member { group, change } => {
                 let change = postcard::to_vec(change).ok()?;

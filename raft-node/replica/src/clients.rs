@@ -123,7 +123,7 @@ fn admin_call(request: &Request) -> Option<Admin> {
         Request::Transfer { .. } => Some(Admin::TransferLeadership),
         Request::Snapshot { .. } => Some(Admin::Snapshot),
         // A client needs the first two to find the members, and to stay with its cluster. No client gets a backup.
-        Request::Read { .. } | Request::Status { .. } | Request::Backup { .. } => None,
+        Request::Read { .. } | Request::Status { .. } | Request::Backup { .. } | Request::Bootstrap { .. } => None,
     }
 }
 

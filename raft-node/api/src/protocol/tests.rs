@@ -24,7 +24,7 @@ fn requests_are_fixed() {
         info: vec![(NodeId(4), MemberInfo { address: "h:1".into(), name: "n".into() })],
         ..MemberChange::default()
     };
-    let requests: [(Request, &[u8]); 10] = [
+    let requests: [(Request, &[u8]); 11] = [
         (
             Request::Backup { group: GROUP, piece: BackupPiece::first(5, true).next() },
             b"\x22\0\0\0\x07\0\0\0\0\0\0\0\x07\x01\0\0\0\0\0\0\0\x05\0\0\0\0\0\0\0\x01\0\0\0\0\0\0\0\x01",
@@ -48,6 +48,10 @@ fn requests_are_fixed() {
         (
             Request::Read { group: GROUP, consistency: Consistency::Lease, query: Bytes::new() },
             b"\x12\0\0\0\x07\0\0\0\0\0\0\0\x02\x01\0\0\0\0\0\0\0\x02",
+        ),
+        (
+            Request::Bootstrap { group: GROUP, is_dry_run: true },
+            b"\x12\0\0\0\x07\0\0\0\0\0\0\0\x08\x01\0\0\0\0\0\0\0\x01",
         ),
         (Request::Status { group: GROUP }, b"\x11\0\0\0\x07\0\0\0\0\0\0\0\x03\x01\0\0\0\0\0\0\0"),
         (Request::Snapshot { group: GROUP }, b"\x11\0\0\0\x07\0\0\0\0\0\0\0\x06\x01\0\0\0\0\0\0\0"),
@@ -162,7 +166,8 @@ fn bad_bodies_are_refused() {
     assert_eq!(frame(MEMBER, b"\x01\0\0\0\0\0\0\0\x01").into_request(), Err(FrameError::Body(MEMBER)));
     assert_eq!(frame(BACKUP, &[2; 23]).into_request(), Err(FrameError::TooShort(BACKUP)));
     assert_eq!(frame(BACKUP, &[2; 25]).into_request(), Err(FrameError::Body(BACKUP)));
-    assert_eq!(frame(8, b"\x01\0\0\0\0\0\0\0").into_request(), Err(FrameError::Kind(8)));
+    assert_eq!(frame(BOOTSTRAP, &[2; 9]).into_request(), Err(FrameError::Body(BOOTSTRAP)));
+    assert_eq!(frame(9, b"\x01\0\0\0\0\0\0\0").into_request(), Err(FrameError::Kind(9)));
     assert_eq!(frame(NOT_LEADER, b"\x02").into_response(), Err(FrameError::Body(NOT_LEADER)));
     for body in [b"".as_slice(), b"\x01\0\0", b"\x01\0\0\0\0"] {
         assert_eq!(frame(BUSY, body).into_response(), Err(FrameError::Body(BUSY)));

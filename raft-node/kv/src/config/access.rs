@@ -135,9 +135,11 @@ impl Access {
         let needed = match request {
             Request::Read { .. } | Request::Status { .. } => Right::Read,
             Request::Write { .. } => Right::Write,
-            Request::Transfer { .. } | Request::Snapshot { .. } | Request::Member { .. } | Request::Backup { .. } => {
-                Right::Administer
-            }
+            Request::Transfer { .. }
+            | Request::Snapshot { .. }
+            | Request::Member { .. }
+            | Request::Backup { .. }
+            | Request::Bootstrap { .. } => Right::Administer,
         };
         self.require(client, needed)
     }

@@ -15,7 +15,11 @@ pub(super) const STARTING: Response = BUSY;
 /// Checks the requests that do not come before the store.
 pub(super) fn admit(store: &KvMonitor, name: &str, request: &Request) -> Result<(), Response> {
     match request {
-        Request::Transfer { .. } | Request::Snapshot { .. } | Request::Member { .. } | Request::Backup { .. } => store
+        Request::Transfer { .. }
+        | Request::Snapshot { .. }
+        | Request::Member { .. }
+        | Request::Backup { .. }
+        | Request::Bootstrap { .. } => store
             .auth()
             .check(Some(&Caller::Certificate(name.to_owned())), &[Need::Root])
             .map_err(|failure| refusal(name, failure)),

@@ -29,6 +29,7 @@ pub(super) fn administer(raft: &Arc<Raft>, request: Request, by: Requester<'_>, 
         Request::Backup { .. } => {
             refuse("this node sends no backups: its own program makes them, as with `Replica::back_up`");
         }
+        Request::Bootstrap { .. } => refuse("this node is bootstrapped by its own program, and not on request"),
         Request::Write { .. } | Request::Read { .. } | Request::Status { .. } => {
             refuse("this request administers nothing");
         }
