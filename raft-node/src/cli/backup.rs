@@ -21,7 +21,7 @@ use serde_json::json;
 use self::file::{Format, Saved, Target};
 use self::inspect::Contents;
 use self::origin::Origin;
-use super::{ClientArgs, Done, OfflineArgs, offline, output, parse_duration};
+use super::{ClientArgs, Done, OfflineArgs, node_or_client, offline, output, parse_duration};
 
 #[derive(Debug, Args)]
 #[expect(clippy::struct_excessive_bools, reason = "each is a flag")]
@@ -58,7 +58,7 @@ pub(super) struct MakeBackupArgs {
 impl MakeBackupArgs {
     /// Whether the command can do without the settings of a node.
     pub(super) fn needs_no_node(&self) -> bool {
-        self.inspect || self.config.is_none() && (self.data_dir.is_some() || origin::has_client_variables())
+        self.inspect || node_or_client::needs_no_node(&self.as_node())
     }
 
     fn as_client(&self) -> ClientArgs {

@@ -23,6 +23,7 @@ mod lock;
 mod manual;
 mod member;
 mod new_cluster;
+mod node_or_client;
 mod offline;
 mod output;
 mod parent;

@@ -6,14 +6,12 @@ use std::path::{Path, PathBuf};
 use anyhow::{Result, ensure};
 use raft_core::NodeId;
 use raft_node::client::ClientConfig;
-use raft_node::config::flags::{Variables, read_text};
-use raft_node::config::{ClientFile, ConfigError, NodeConfig, Overrides};
+use raft_node::config::NodeConfig;
 
 use super::file::Format;
-use crate::cli::{ClientArgs, OfflineArgs, commands};
+use crate::cli::node_or_client::NodeOrClient;
+use crate::cli::{ClientArgs, OfflineArgs};
 use crate::daemon::{layout, refuse_etcd_data, refuse_replica, stopped};
-
-const CLIENT_FILE: &str = "RAFT_CLIENT_CONFIG";
 
 pub(super) enum Origin {
     /// Any node that a client reaches.
@@ -39,35 +37,13 @@ impl Origin {
         if let Some(directory) = node.data_dir.as_deref().map(started_as_etcd).transpose()?.flatten() {
             return Ok(Origin::Stopped(directory));
         }
-        if let Some(file) = &node.config {
-            // Once, since it may be a pipe.
-            let text = read_text(file).map_err(|source| ConfigError::Read { path: file.clone(), source })?;
-            if !is_of_client(&text) {
-                return Self::of_node(node, &text);
-            }
-            ensure!(node.data_dir.is_none(), "--data-dir needs a node's file, but {} is a client's", file.display());
-            let settings = ClientFile::of_program_text(file, &text, Variables::of_client(std::env::vars_os()))?;
-            return Ok(Origin::Cluster(Box::new(commands::client_config_of(client, settings)?)));
+        match NodeOrClient::find(client, node)? {
+            NodeOrClient::Node(config) => Self::of_node(*config),
+            NodeOrClient::Client(config) => Ok(Origin::Cluster(config)),
         }
-        if variable("RAFT_NODE_ID").is_some() {
-            return Self::of_node(node, "");
-        }
-        if let Some(dir) = &node.data_dir {
-            anyhow::bail!(
-                "{} has no data of a member that was started as etcd. For any other node, give its file with --config",
-                dir.display()
-            );
-        }
-        let client = ClientArgs { config: variable(CLIENT_FILE), ..*client };
-        Ok(Origin::Cluster(Box::new(commands::client_config(&client)?)))
     }
 
-    /// `text` is that of the node's file, if it has one.
-    fn of_node(args: &OfflineArgs, text: &str) -> Result<Origin> {
-        // With `join`, the file need not name the nodes with which the cluster began.
-        let overrides = Overrides { data_dir: args.data_dir.clone(), join: true, ..Overrides::default() };
-        let variables = Variables::of_node(std::env::vars_os());
-        let config = NodeConfig::of_program_text(args.config.as_deref(), text, variables, overrides)?;
+    fn of_node(config: NodeConfig) -> Result<Origin> {
         if let Some(directory) = started_as_etcd(&config.data_dir)? {
             return Ok(Origin::Stopped(directory));
         }
@@ -87,20 +63,6 @@ impl Origin {
             Origin::Stopped(directory) => directory.usual_format,
         }
     }
-}
-
-pub(super) fn has_client_variables() -> bool {
-    variable(CLIENT_FILE).is_some() || !Variables::of_client(std::env::vars_os()).is_empty()
-}
-
-/// An empty variable is not set.
-fn variable(name: &str) -> Option<PathBuf> {
-    std::env::var_os(name).filter(|value| !value.is_empty()).map(PathBuf::from)
-}
-
-fn is_of_client(text: &str) -> bool {
-    let Ok(table) = text.trim_start_matches('\u{feff}').parse::<toml::Table>() else { return false };
-    !table.contains_key("node") && (table.contains_key("nodes") || table.contains_key("cluster"))
 }
 
 /// `None` unless `dir` is the data directory of a member that was started as etcd, or the folder `member` in it.
