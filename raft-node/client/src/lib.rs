@@ -53,6 +53,7 @@
 #![forbid(unsafe_code)]
 
 mod backup;
+mod bootstrap;
 mod conditions;
 mod config;
 mod delivery;

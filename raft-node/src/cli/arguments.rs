@@ -64,8 +64,8 @@ fn configured(cli: Cli) -> Result<Cli, Error> {
         (super::Command::Backup(args), ..) if !args.needs_no_node() => {
             (&args.config, Variables::of_node(environment), "RAFT_NODE_ID")
         }
-        (super::Command::NewCluster(args), ..) if super::new_cluster::folder_in_place_of_etcd(args).is_some() => {
-            return Ok(cli);
+        (super::Command::NewCluster(args), ..) if !args.needs_no_node() => {
+            (&args.config, Variables::of_node(environment), "RAFT_NODE_ID")
         }
         (_, Some(node), _) => (&node.config, Variables::of_node(environment), "RAFT_NODE_ID"),
         (_, _, Some(client)) => (&client.config, Variables::of_client(environment), "RAFT_CLIENT_NODES"),

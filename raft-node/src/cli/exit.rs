@@ -19,7 +19,13 @@ Exit codes:
   3  no such key, or compare-and-swap found another revision
   4  no answer in time: nodes unreachable, or no majority of them; nothing was changed
   5  the outcome is unknown: it may or may not take effect
-  6  `recover` without --force: nothing was changed";
+  6  `recover` without --force: nothing was changed
+  7  `new-cluster`: a node has a cluster already; nothing was changed";
+
+/// Why no cluster is bootstrapped, in words: there is one.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+pub(super) struct ClusterExists(pub(super) String);
 
 /// How a command that ran to its end came out.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -73,6 +79,7 @@ fn exit_code(error: &anyhow::Error) -> u8 {
     match error.downcast_ref::<client::Error>() {
         Some(client::Error::Timeout { .. }) => 4,
         Some(client::Error::OutcomeUnknown { .. }) => 5,
+        _ if error.is::<ClusterExists>() => 7,
         _ => 1,
     }
 }

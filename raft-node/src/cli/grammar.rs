@@ -13,6 +13,7 @@ use super::dev::DevArgs;
 use super::exit::EXIT_CODES;
 use super::init::InitArgs;
 use super::member::MemberArgs;
+use super::new_cluster::NewClusterArgs;
 use super::{VERSION, backup, history, import, lock, upgrade, verify, watch};
 
 /// A node of a replicated key-value store, and the tools to talk to it.
@@ -31,19 +32,24 @@ pub(super) enum Command {
     Dev(DevArgs),
     /// Write certificates and a ready folder for each node of a new cluster, and one for its client
     ///
-    /// The folders work wherever they are moved, and nothing in them has to be changed later. The file `data/NEW_CLUSTER`
-    /// lets a node begin the cluster, and the node then deletes it. After that, a node that has lost its data waits to
-    /// be added again. Each node serves its metrics on loopback, 2063 ports above its own port: at 9464 for 7401.
+    /// The folders work wherever they are moved or copied, and nothing in them has to be changed later. The nodes wait until
+    /// `raft-node new-cluster` bootstraps them. Each node serves its metrics on loopback, 2063 ports above its own port: at
+    /// 9464 for 7401.
     Init(InitArgs),
-    /// Let a node without data begin a cluster with its peers at its next start
+    /// Bootstrap a cluster of nodes that have no data
     ///
-    /// Writes the file `NEW_CLUSTER` into the data directory, and exits. Run it once for each initial voter, by hand: in
-    /// a unit or a start script it would begin an empty cluster whenever the disks are missing. A member that is started
-    /// as etcd, and waits for a founder that is down, needs only --data-dir.
-    NewCluster(OfflineArgs),
+    /// With an administrator's client file, it asks all initial members, which must be running, and returns when they have
+    /// a leader. If a node has a cluster already, nothing is changed, and the exit code is 7.
+    ///
+    /// With a node's file, it writes the file `NEW_CLUSTER` into that node's data directory. The node acts on that at once, or
+    /// at its next start. Run this form for each initial member. A member that is started as etcd, and waits for one that is
+    /// down, needs only --data-dir.
+    ///
+    /// Run the command by hand: in a unit or a start script it would bootstrap an empty cluster whenever the disks are missing.
+    NewCluster(NewClusterArgs),
     /// Run a node until SIGTERM or SIGINT
     ///
-    /// A node without data waits to be added to a cluster, unless `init` or `new-cluster` has asked for a new one.
+    /// A node without data waits to be added to a cluster, or for `new-cluster` to bootstrap a new one.
     ///
     /// Each key of the file can come from a variable instead: `RAFT_NODE_ID` for `node.id`, `RAFT_NODE_LOG_LEVEL` for
     /// `log.level`, `RAFT_NODE_PEERS=1=HOST:PORT,2=HOST:PORT` for `[peers]`. Flags override both.
@@ -139,14 +145,16 @@ impl Command {
         if let Command::Backup(args) = self {
             return args.json;
         }
+        if let Command::NewCluster(args) = self {
+            return args.json;
+        }
         self.offline().is_some_and(|node| node.json) || self.client().is_some_and(|client| client.json)
     }
 
     /// The arguments of a command that works on a data directory.
     pub(super) fn offline(&self) -> Option<&OfflineArgs> {
         match self {
-            Command::NewCluster(node)
-            | Command::Recover(RecoverArgs { node, .. })
+            Command::Recover(RecoverArgs { node, .. })
             | Command::Restore(RestoreArgs { backup: BackupArgs { node, .. }, .. }) => Some(node),
             _ => None,
         }

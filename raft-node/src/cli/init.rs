@@ -20,10 +20,12 @@ use self::further::Further;
 use super::revoke::LIST_FILE;
 use super::templates::{CLIENT, Templates};
 use super::{AuthorityArgs, CertCommand, Done, OutArgs, cert, output, parse_days, values};
-use crate::daemon::new_cluster;
+
+/// The data directory in a node's folder.
+const DATA_DIR: &str = "data";
 
 const JOIN: &str = "\
-# With an empty data directory the node waits to be added, unless the file NEW_CLUSTER is in there.
+# With an empty data directory the node waits for `raft-node new-cluster`, or to be added to a cluster.
 join = true
 ";
 const TCP: &str = "\
@@ -102,7 +104,7 @@ fn begin(args: &ClusterArgs) -> Result<Done> {
     output::columns(&rows)?;
     output::text(&format!(
         "\nMove each node's folder to its machine, and run there: raft-node serve --config FOLDER/node.toml\n\
-         Then: raft-node status --config {}",
+         Then, once: raft-node new-cluster --config {}",
         output::quoted(&args.out.join("client/client.toml"))
     ))?;
     if !etcd.is_empty() {
@@ -110,7 +112,7 @@ fn begin(args: &ClusterArgs) -> Result<Done> {
         let [ca, cert, key] = ["ca.pem".to_owned(), format!("client-{CLIENT}.pem"), format!("client-{CLIENT}.key")]
             .map(|name| output::quoted(&args.out.join("client").join(name)));
         output::text(&format!(
-            "And:  etcdctl --endpoints {} --cacert {ca} --cert {cert} --key {key} member list",
+            "After that: etcdctl --endpoints {} --cacert {ca} --cert {cert} --key {key} member list",
             urls.join(",")
         ))?;
     }
@@ -160,9 +162,8 @@ fn write(
         cert::make(CertCommand::Node { authority: authority(), id, out: out(&dir) })?;
         copy("ca.pem", &dir)?;
         copy(LIST_FILE, &dir)?;
-        new_cluster::mark(&folder(&format!("node-{id}/{}", new_cluster::DATA_DIR))?)?;
         let more = if is_tcp_port_free(address, etcd) { [JOIN, TCP].concat() } else { JOIN.to_owned() };
-        let mut text = templates.node(id, new_cluster::DATA_DIR, listen(address)?, &more);
+        let mut text = templates.node(id, DATA_DIR, listen(address)?, &more);
         text += CRL;
         text += &Templates::metrics(metrics[&id]);
         if let Some(address) = etcd.get(&id) {

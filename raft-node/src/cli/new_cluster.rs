@@ -1,64 +1,74 @@
-//! `raft-node new-cluster`: asks for a cluster, so that an empty node begins one with its peers.
+//! `raft-node new-cluster`: bootstraps a cluster, as a client of its nodes or through one node's data directory.
 
-use std::path::{Path, PathBuf};
+// Each module imports only those above it.
+mod plan;
 
-use anyhow::{Context as _, Result, ensure};
-use raft_core::LogIndex;
-use raft_node::config::NodeConfig;
-use serde_json::json;
+mod local;
+mod remote;
 
-use super::{Done, OfflineArgs, offline, output};
-use crate::daemon::{layout, new_cluster, refuse_etcd_data, stopped};
+use std::path::PathBuf;
+use std::time::Duration;
 
-pub(super) fn run(args: &OfflineArgs) -> Result<Done> {
-    offline::prepare(args)?;
-    let dir = match folder_in_place_of_etcd(args) {
-        Some(folder) => folder,
-        None => checked_config(args)?.data_dir,
+use anyhow::{Result, ensure};
+use clap::Args;
+use raft_core::NodeId;
+
+use super::node_or_client::{self, NodeOrClient};
+use super::{ClientArgs, Done, OfflineArgs, commands, offline, parse_duration};
+
+#[derive(Debug, Args)]
+pub(super) struct NewClusterArgs {
+    /// TOML file of a client or of a node [default: a node's variables, or else a client's, such as `RAFT_CLIENT_CONFIG`]
+    #[arg(long, value_name = "FILE", env = "RAFT_NODE_CONFIG")]
+    pub(super) config: Option<PathBuf>,
+    /// Instead of `node.data_dir`. That of a member that was started as etcd needs no settings
+    #[arg(long, value_name = "DIR")]
+    data_dir: Option<PathBuf>,
+    /// With a client's file: go on without the answer of this node, which must have no data of a cluster
+    #[arg(long, value_name = "ID", value_delimiter = ',', value_parser = clap::value_parser!(u64).range(1..))]
+    without: Vec<u64>,
+    /// With a client's file: how long the nodes may take to answer, like 5 (seconds) or 2m [default: 5s, or `timeout_ms` of the file]
+    #[arg(long, value_name = "TIME", value_parser = parse_duration)]
+    timeout: Option<Duration>,
+    /// With a client's file: connect over TCP at once, and not only when UDP brings no answer
+    #[arg(long)]
+    tcp: bool,
+    /// Print JSON, errors too
+    #[arg(long)]
+    pub(super) json: bool,
+}
+
+impl NewClusterArgs {
+    /// Whether the command can do without the settings of a node.
+    pub(super) fn needs_no_node(&self) -> bool {
+        node_or_client::needs_no_node(&self.as_node())
+    }
+
+    fn as_node(&self) -> OfflineArgs {
+        OfflineArgs { config: self.config.clone(), data_dir: self.data_dir.clone(), json: self.json }
+    }
+}
+
+pub(super) fn run(args: &NewClusterArgs) -> Result<Done> {
+    let node = args.as_node();
+    let client = ClientArgs { config: args.config.clone(), timeout: args.timeout, tcp: args.tcp, json: args.json };
+    let prepare_local = || {
+        ensure!(args.without.is_empty(), "--without needs a client's file: the form for one node asks no other");
+        offline::prepare(&node)
     };
-    layout::prepare(&dir)?;
-    let stated = raft_node_runtime::founding::stored(&dir).with_context(|| format!("cannot read {}", dir.display()))?;
-    ensure!(stated.id().is_none(), has_cluster(&dir));
-    let file = dir.join(layout::NEW_CLUSTER);
-    new_cluster::mark(&dir).with_context(|| format!("cannot write {}", file.display()))?;
-    if args.json {
-        output::json(&json!({ "file": file.display().to_string() }))?;
-        return Ok(Done::Ok);
+    if let Some(folder) = args.data_dir.as_deref().and_then(local::folder_in_etcd_mode) {
+        prepare_local()?;
+        return local::request(&folder, args.json);
     }
-    let next = if stopped::is_running(&dir) { "Restart the node" } else { "Start the node" };
-    output::text(&format!(
-        "{} is written. {next}: it begins a cluster with its peers, and deletes the file.",
-        file.display()
-    ))?;
-    Ok(Done::Ok)
-}
-
-/// The folder with the files of a member that was started as etcd, which has no configuration file.
-pub(super) fn folder_in_place_of_etcd(args: &OfflineArgs) -> Option<PathBuf> {
-    let folder = args.data_dir.as_ref()?.join(layout::MEMBER);
-    folder.join(layout::IDENTITY).exists().then_some(folder)
-}
-
-/// The settings of a node that could begin a cluster.
-fn checked_config(args: &OfflineArgs) -> Result<NodeConfig> {
-    let config = offline::config(args, "ReplicaBuilder::start")?;
-    refuse_etcd_data(&config)?;
-    ensure!(
-        config.peers.contains_key(&config.id),
-        "`[peers]` must name every node with which the cluster begins, node {} included",
-        config.id
-    );
-    if new_cluster::has_log(&config) && !stopped::is_running(&config.data_dir) {
-        let survivor = stopped::node(&config, stopped::store(&config)?)?.survivor();
-        let survivor = survivor.map_err(|error| stopped::explain(&config, error))?;
-        ensure!(survivor.status().last_log.index == LogIndex::ZERO, has_cluster(&config.data_dir));
+    match NodeOrClient::find(&client, &node)? {
+        NodeOrClient::Node(config) => {
+            prepare_local()?;
+            local::check(&config)?;
+            local::request(&config.data_dir, args.json)
+        }
+        NodeOrClient::Client(config) => {
+            let without = args.without.iter().copied().map(NodeId).collect();
+            commands::with_config(&client, *config, async |cluster| remote::run(&client, &cluster, &without).await)
+        }
     }
-    Ok(config)
-}
-
-fn has_cluster(dir: &Path) -> String {
-    format!(
-        "{} belongs to a cluster already, so nothing was changed. To begin anew, move that directory aside",
-        dir.display()
-    )
 }

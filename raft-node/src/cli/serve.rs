@@ -38,9 +38,6 @@ pub(super) fn run(args: ServeArgs) -> Result<Done> {
         let file = file.as_ref().map_or_default(|file| format!("{}, ", file.display()));
         format!("{file}RAFT_NODE_LOG_LEVEL, or --log-level")
     })?;
-    if let Some(file) = file.as_ref().filter(|_| !join) {
-        new_cluster::check_place(file, &config)?;
-    }
     if check {
         return report(&config);
     }
@@ -91,7 +88,7 @@ fn report(config: &NodeConfig) -> Result<Done> {
     let start = if new_cluster::has_log(config) && !data_dir.join(NEW_CLUSTER).exists() {
         "go on with the data that it has".to_owned()
     } else if config.join {
-        "wait to be added to a cluster (`raft-node new-cluster` lets it begin one)".to_owned()
+        "wait to be added to a cluster (`raft-node new-cluster` bootstraps one)".to_owned()
     } else {
         let ids: Vec<_> = config.peers.keys().map(ToString::to_string).collect();
         format!("begin a cluster with the voters {}", ids.join(", "))
@@ -111,7 +108,7 @@ fn last_words(config: NodeConfig, signal: &'static str) {
     });
 }
 
-/// Whether this process has started itself again, for a repair.
+/// Whether this process has started itself again, for a repair or a bootstrap.
 pub(super) fn is_restart() -> bool {
     std::env::var_os(RESTARTED).is_some()
 }
@@ -128,7 +125,7 @@ fn restart(settings: &Settings) -> anyhow::Error {
         Ok(_open) => program.exec(),
         Err(error) => error,
     };
-    anyhow::Error::new(error).context("cannot start the program again; its next start goes on with the repair")
+    anyhow::Error::new(error).context("cannot start the program again; its next start goes on from here")
 }
 
 /// Sets up the log, which a thread of its own writes.

@@ -1,6 +1,6 @@
 //! The file of a node's settings, which is read once in the life of a process.
 //!
-//! A repair starts the program again. By then a pipe is empty, and a file may be gone. So the text is handed over, in a
+//! A repair or a bootstrap starts the program again. By then a pipe is empty, and a file may be gone. So the text is handed over, in a
 //! file in memory.
 
 use std::fs::File;
@@ -12,7 +12,7 @@ use anyhow::{Result, bail};
 use raft_node::config::flags::{Variables, is_stream, read_text};
 use raft_node::config::{ConfigError, NodeConfig, Overrides};
 
-/// Names the file in memory, after a repair.
+/// Names the file in memory, after such a start.
 const HANDED_OVER: &str = "RAFT_REPAIR_CONFIG";
 
 pub(super) struct Settings {

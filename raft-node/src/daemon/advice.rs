@@ -40,16 +40,15 @@ impl Advice for Native {
     }
 
     fn ask_for_cluster(&self) -> &'static str {
-        "run `raft-node new-cluster --config FILE`"
+        "run `raft-node new-cluster --without ID` with an administrator's client file"
     }
 
     /// Joining is the default here, so the operator may have meant to begin a cluster.
     fn awaits_cluster(&self, id: NodeId) -> String {
         format!(
-            "it belongs to no cluster yet: {} adds it to one (or is its disk not mounted?). To begin a new cluster with \
-             its `[peers]`, {} for each of them, and restart them",
-            self.add_member(&id),
-            self.ask_for_cluster()
+            "it belongs to no cluster yet: {} adds it to one (or is its disk not mounted?). To bootstrap a new cluster \
+             with its `[peers]`, run `raft-node new-cluster` with an administrator's client file",
+            self.add_member(&id)
         )
     }
 

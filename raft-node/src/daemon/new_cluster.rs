@@ -3,33 +3,30 @@
 //! `NEW_CLUSTER` is the operator's request. It makes a node a founder in spite of `join = true`, and the runtime deletes
 //! it once the node has an entry. `FIRST_START` makes a node in place of etcd a founder, and asks for nothing: etcd's
 //! flags say `new` at every start. It is deleted once the initial voters are stored, so a node is never without both.
+//!
+//! Only a start decides whether a node bootstraps. So a running node that gets the request starts itself again.
 
 use std::path::Path;
+use std::time::Duration;
 use std::{fs, io};
 
-use anyhow::{Context as _, Result, bail};
+use anyhow::{Context as _, Result};
+use raft_core::LogIndex;
 use raft_net::durable;
+use raft_node::Raft;
 use raft_node::config::NodeConfig;
 use raft_storage::Engine;
 
 use super::layout::{self, FIRST_START, NEW_CLUSTER};
 
-/// The data directory in a folder from `raft-node init`.
-pub(crate) const DATA_DIR: &str = "data";
-
-/// Asks for a new cluster, with a data directory's node as one of the initial voters.
-pub(crate) fn mark(data_dir: &Path) -> io::Result<()> {
-    let text = "This file lets the node begin a new cluster with its peers. The node deletes it once that has begun.\n\
-                Never put it back once the cluster has run.\n";
-    write(&data_dir.join(NEW_CLUSTER), text)
-}
+/// How often a node without an entry looks for `NEW_CLUSTER`.
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Makes a node in place of etcd one of the initial voters.
 pub(crate) fn mark_first_start(data_dir: &Path) -> io::Result<()> {
-    write(
-        &data_dir.join(FIRST_START),
-        "This member is about to store the initial voters, and then deletes this file.\n",
-    )
+    let file = data_dir.join(FIRST_START);
+    fs::write(&file, "This member is about to store the initial voters, and then deletes this file.\n")?;
+    durable::sync(&file)
 }
 
 /// Whether one of the two files makes the node an initial voter.
@@ -47,10 +44,6 @@ pub(super) fn end_first_start(data_dir: &Path) -> Result<()> {
     delete(&data_dir.join(FIRST_START))
 }
 
-fn write(file: &Path, text: &str) -> io::Result<()> {
-    fs::write(file, text).and_then(|()| durable::sync(file))
-}
-
 fn delete(file: &Path) -> Result<()> {
     if !file.exists() {
         return Ok(());
@@ -64,17 +57,24 @@ pub(crate) fn has_log(config: &NodeConfig) -> bool {
     Engine::found_in(config.data_dir.join(layout::LOG)).is_some()
 }
 
-/// Refuses a first start if the file was left beside the configuration, and the data directory is elsewhere. The node
-/// would wait to be added.
-pub(crate) fn check_place(file: &Path, config: &NodeConfig) -> Result<()> {
-    let beside = file.with_file_name(DATA_DIR);
-    let left = beside.join(NEW_CLUSTER);
-    if left.exists() && !has_log(config) && beside.canonicalize().ok() != config.data_dir.canonicalize().ok() {
-        bail!(
-            "{} is not in the data directory, {}. If the cluster has never run, move it there; otherwise delete it",
-            left.display(),
-            config.data_dir.display()
-        );
+/// Whether a node that starts with these settings acts on a request for a new cluster.
+pub(crate) fn starts_with_request(config: &NodeConfig) -> bool {
+    !config.join && config.data_dir.join(NEW_CLUSTER).exists()
+}
+
+/// Returns when a running node without an entry has got a request, and so is to start again. Not for a node that has
+/// [started with one](starts_with_request).
+pub(super) async fn requested(config: &NodeConfig, raft: &Raft) {
+    let file = config.data_dir.join(NEW_CLUSTER);
+    while raft.status().await.is_ok_and(|status| status.last_log.index == LogIndex::ZERO) {
+        if file.exists() {
+            if config.initial_members.is_empty() {
+                tracing::warn!("{NEW_CLUSTER} is ignored: this node is no initial member, and waits to be added");
+                break;
+            }
+            return tracing::info!("a new cluster is asked for: the node starts again, as an initial member");
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
-    Ok(())
+    std::future::pending::<()>().await;
 }

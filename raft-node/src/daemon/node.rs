@@ -14,7 +14,7 @@ use raft_node_client::Dialler;
 use raft_node_cluster::disk::Disk;
 use raft_node_cluster::node::{ClusterNode, Repairs, Settings};
 use raft_node_kv::commands::Phase;
-use raft_node_kv::service::{KvService, Rules};
+use raft_node_kv::service::{Bootstrap, KvService, Rules};
 use tokio::sync::{oneshot, watch};
 
 use super::certificates::Certificates;
@@ -26,7 +26,7 @@ use super::{advice, damage, layout, new_cluster, secret_peers, survivor};
 
 const START_A_REPLICA: &str = "its own program calls `ReplicaBuilder::start`";
 
-/// Runs a node until it is told to stop, fails, or is to be repaired. `joins` is whether the command line says so.
+/// Runs a node until it is told to stop, fails, or is to start again. `joins` is whether the command line says so.
 pub(crate) async fn run(mut config: NodeConfig, joins: bool, signals: Signals) -> Result<End> {
     refuse_replica(&config, START_A_REPLICA)?;
     refuse_etcd_data(&config)?;
@@ -38,6 +38,9 @@ pub(crate) async fn run(mut config: NodeConfig, joins: bool, signals: Signals) -
     let certificates = Certificates::load(&config, Some(in_place.other_cluster()))?;
     let node = ClusterNode::open(settings(&config, certificates.current()))?;
     config.join |= node.repair().joins();
+    if joins || node.repair().joins() {
+        config.initial_members.clear();
+    }
     let serve = async |signals| Box::pin(serve(&config, &node, in_place, certificates, signals)).await;
     repair::around(&config, &node, signals, serve).await
 }
@@ -123,8 +126,9 @@ async fn serve(
     in_place: InPlaceOfEtcd,
     certificates: Certificates<TlsIdentity>,
     Signals { mut stop, reload }: Signals,
-) -> Result<()> {
+) -> Result<End> {
     let data_dir = config.data_dir.clone();
+    let has_request = new_cluster::starts_with_request(config);
     let mut services = Services::prepare(config)?;
     let application = services.application.clone();
     let findings = node.monitor(application.clone());
@@ -141,13 +145,14 @@ async fn serve(
         // need not be stopped in an orderly way.
         _ = &mut stop => {
             tracing::info!("stopped before it was ready");
-            return Ok(());
+            return Ok(End::Stopped);
         }
     };
     let (raft, store) = (kv_service.raft().clone(), kv_service.store().clone());
     services.start(kv_service.clone(), findings, node.repair().clone());
     node.spawn(secret_peers::follow(config.clone(), application.clone(), certificates.sender()));
     services.keep_certificates(node, certificates, reload);
+    let mut end = End::Stopped;
     let failure = tokio::select! {
         biased;
         ended = raft.stopped() => ended.err().map(anyhow::Error::new),
@@ -158,6 +163,10 @@ async fn serve(
         ended = in_place.watch(&raft, &application, node.repair()) => ended.err(),
         failure = services.cannot_serve() => Some(failure),
         _ = stop => None,
+        () = new_cluster::requested(config, &raft), if !has_request => {
+            end = End::Restart;
+            None
+        }
     };
     node.report_stopping();
     services.stop().await;
@@ -177,7 +186,7 @@ async fn serve(
     failure.map_or(late, Err).context("the node has stopped")?;
     stopped.context("the node did not stop cleanly")?;
     tracing::info!("stopped");
-    Ok(())
+    Ok(end)
 }
 
 /// Opens the store on a thread of its own, so that signals and `/health` are answered meanwhile.
@@ -212,8 +221,9 @@ async fn start(
         max_value_bytes: config.limits.max_value_bytes,
         quota_bytes: config.quota_bytes,
     };
+    let bootstrap = Bootstrap { initial_members: config.initial_members.clone(), data_dir: config.data_dir.clone() };
     let serve = |router| {
-        let kv_service = KvService::new(router, watched, rules, services.duties.clone());
+        let kv_service = KvService::new(router, watched, rules, services.duties.clone(), bootstrap);
         services.application.kv_service.get_or_init(|| kv_service).clone()
     };
     let kv_service = node.start(builder(config, store)?.tls(tls), serve).await?;

@@ -15,7 +15,7 @@ use super::signals::Signals;
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum End {
     Stopped,
-    /// The program is to be started again, for a repair.
+    /// The program is to be started again, for a repair or a bootstrap.
     Restart,
 }
 
@@ -24,7 +24,7 @@ pub(super) async fn around(
     config: &NodeConfig,
     node: &ClusterNode,
     Signals { mut stop, reload }: Signals,
-    serve: impl AsyncFnOnce(Signals) -> Result<()>,
+    serve: impl AsyncFnOnce(Signals) -> Result<End>,
 ) -> Result<End> {
     let (end, ends) = oneshot::channel();
     let mut serving = pin!(async {
@@ -33,12 +33,12 @@ pub(super) async fn around(
     });
     let found: NeedsRepair = tokio::select! {
         served = &mut serving => match served {
-            Ok(()) => return Ok(End::Stopped),
+            Ok(end) => return Ok(end),
             Err(error) => error.downcast()?,
         },
         _ = &mut stop => {
             let _ = end.send(());
-            return serving.await.map(|()| End::Stopped);
+            return serving.await.map(|_| End::Stopped);
         }
         () = node.repair().restart_wanted() => {
             let _ = end.send(());

@@ -75,7 +75,7 @@ impl Services {
         let (retention, election_timeout) = (config.history_retention, config.raft.election_timeout);
         let duties = Duties {
             url: None,
-            founded: !config.join && !new_cluster::has_log(config),
+            founded: !config.join && !new_cluster::has_log(config) || new_cluster::starts_with_request(config),
             retention,
             kept_revisions: config.drop_in.as_ref().and_then(|drop_in| drop_in.kept_revisions),
             takes_native_clients: config.drop_in.is_none(),

@@ -49,6 +49,7 @@ impl Secured {
         let file = folder.path("out/node-1/node.toml");
         fs::write(&file, fs::read_to_string(&file).unwrap() + more).unwrap();
         let secured = Secured { node: folder.start("serve --config out/node-1/node.toml"), address, folder };
+        secured.folder.says("new-cluster --config out/client/client.toml --timeout 60s", 0, "");
         secured.admin().ready().await;
         secured
     }

@@ -145,11 +145,7 @@ fn folders_from_init_serve_wherever_they_are_and_emptied_disks_wait_to_be_added(
     for secret in ["ca", "ca/ca.key", "node-1", "node-1/node-1.key", "client/client-admin.key"] {
         assert_eq!(fs::metadata(place.path("out").join(secret)).unwrap().permissions().mode() & 0o077, 0, "{secret}");
     }
-    assert_eq!(
-        names(&place.path("out/node-2")),
-        ["ca.pem", "crl.pem", "data", "node-2.key", "node-2.pem", "node.toml"]
-    );
-    assert_eq!(names(&place.path("out/node-2/data")), ["NEW_CLUSTER"]);
+    assert_eq!(names(&place.path("out/node-2")), ["ca.pem", "crl.pem", "node-2.key", "node-2.pem", "node.toml"]);
     for name in ["node-1", "node-2", "node-3", "client"] {
         fs::rename(place.path("out").join(name), place.path(name)).unwrap();
     }
@@ -157,11 +153,10 @@ fn folders_from_init_serve_wherever_they_are_and_emptied_disks_wait_to_be_added(
     let serve = |id| place.serve(&format!("serve --config node-{id}/node.toml"));
     let client = |words: &str| format!("RAFT_CLIENT_CONFIG=client/client.toml {words}");
     let empty = |id| fs::remove_dir_all(place.path(&format!("node-{id}/data"))).unwrap();
-    // A crash before anything was elected.
-    drop(serve(1));
-    assert!(place.path("node-1/data/NEW_CLUSTER").exists());
     let [one, two, three] = [1, 2, 3].map(serve);
-    place.comes_to_say(&client("put k v"), "revision");
+    place.says(&client("new-cluster --timeout 30s"), 0, "the voters 1, 2, 3");
+    place.says(&client("put k v --timeout 30s"), 0, "revision");
+    place.says(&client("new-cluster --timeout 30s"), 7, "");
     eventually("the file is gone", || (!place.path("node-1/data/NEW_CLUSTER").exists()).then_some(()));
 
     drop(three);
@@ -180,12 +175,35 @@ fn folders_from_init_serve_wherever_they_are_and_emptied_disks_wait_to_be_added(
         let waits = |at: usize| status["nodes"][at]["members"] == serde_json::json!({});
         (waits(0) && waits(1)).then_some(())
     });
+    place.says(&client("new-cluster --timeout 1s"), 4, "--without 3");
+    let _three = serve(3);
+    place.says(&client("new-cluster --timeout 30s --without 3"), 7, "node 3");
+    assert!(!place.path("node-1/data/NEW_CLUSTER").exists());
+}
+
+#[test]
+fn new_cluster_finds_all_initial_members_and_goes_on_without_one_only_if_told_to() {
+    let (place, ports) = Place::with_nodes(3);
+    let serve = |id| place.serve(&format!("serve --config out/node-{id}/node.toml"));
+    let knowing_one = format!("RAFT_CLIENT_NODES=1=127.0.0.1:{} new-cluster --config out/client/client.toml", ports[0]);
+    let _nodes = [1, 2].map(serve);
+    place.says("init client shop --ca out/ca --like out/client/client.toml --out shop", 0, "");
+    place.says("new-cluster --config shop/client.toml --without 3", 1, "administer");
+    place.says(&knowing_one, 4, "node 3");
+    place.says(&format!("{knowing_one} --without 2,3"), 1, "no majority");
+    assert!(!place.path("out/node-1/data/NEW_CLUSTER").exists());
+    place.says(&format!("{knowing_one} --without 3 --json"), 0, r#""voters":[1,2,3]"#);
+
+    // The late member needs no further step.
+    let _three = serve(3);
+    place.comes_to_say("transfer --to 3 --config out/client/client.toml", "node 3 leads");
 }
 
 #[test]
 fn a_first_start_that_fails_or_is_cut_short_can_be_repeated() {
     let (place, ports) = Place::with_nodes(1);
     let (serve, marker) = ("serve --config out/node-1/node.toml", place.path("out/node-1/data/NEW_CLUSTER"));
+    place.says("new-cluster --config out/node-1/node.toml", 0, "");
     place.says(&format!("{serve} --check"), 0, "begin a cluster with the voters 1");
     assert_eq!(names(marker.parent().unwrap()), ["NEW_CLUSTER"]);
     let taken = UdpSocket::bind(("127.0.0.1", ports[0])).unwrap();
@@ -204,20 +222,19 @@ fn a_first_start_that_fails_or_is_cut_short_can_be_repeated() {
 }
 
 #[test]
-fn a_marker_in_the_wrong_place_is_reported_and_one_beside_join_is_deleted() {
+fn a_node_with_join_deletes_a_request_for_a_cluster_and_takes_none() {
     let (place, _) = Place::with_nodes(1);
     let serve = "serve --config out/node-1/node.toml --data-dir var";
-    place.says(serve, 1, "NEW_CLUSTER is not in the data directory");
     let beside_a_file = "RAFT_NODE_VERSION=1 serve --check --config out/node-1/node.toml";
     place.says(beside_a_file, 0, "warning: RAFT_NODE_VERSION: no setting has this variable");
     assert!(!place.path("var").exists());
-    fs::remove_dir_all(place.path("out/node-1/data")).unwrap();
     place.says(&format!("{serve} --check"), 0, "wait to be added");
     fs::create_dir(place.path("var")).unwrap();
     File::create_new(place.path("var/NEW_CLUSTER")).unwrap();
     place.says(&format!("{serve} --check"), 0, "begin a cluster");
     let _node = place.serve(&format!("{serve} --join"));
     place.comes_to_say("status --config out/client/client.toml", "belongs to no cluster yet");
+    place.says("new-cluster --config out/client/client.toml", 1, "no node is an initial member");
     assert!(!place.path("var/NEW_CLUSTER").exists());
 }
 
@@ -226,7 +243,6 @@ fn as_by_hand(place: &Place, ids: &[u64]) {
     for id in ids {
         let file = place.path(&format!("out/node-{id}/node.toml"));
         fs::write(&file, fs::read_to_string(&file).unwrap().replace("join = true\n", "")).unwrap();
-        fs::remove_dir_all(place.path(&format!("out/node-{id}/data"))).unwrap();
     }
 }
 
@@ -237,15 +253,13 @@ fn a_node_waits_by_default_and_begins_a_cluster_once_that_is_asked_for() {
     let (serve, ask) = ("serve --config out/node-1/node.toml", "new-cluster --config out/node-1/node.toml");
     let node = place.serve(serve);
     place.comes_to_say("status --config out/client/client.toml", "raft-node new-cluster");
-    drop(node);
     place.says(ask, 0, "NEW_CLUSTER is written");
-    let node = place.serve(serve);
     place.comes_to_say("put k kept --config out/client/client.toml", "revision");
-    place.says(ask, 1, "belongs to a cluster already");
+    place.says(ask, 7, "belongs to a cluster already");
     drop(node);
     // As in a directory that has not run since it got a founding id.
     fs::remove_file(place.path("out/node-1/data/founding")).unwrap();
-    place.says(ask, 1, "belongs to a cluster already");
+    place.says(ask, 7, "belongs to a cluster already");
     assert!(!place.path("out/node-1/data/NEW_CLUSTER").exists());
 }
 
@@ -305,6 +319,7 @@ fn a_further_node_and_client_get_their_folders_and_status_says_who_can_stop() {
     for port in &ports {
         std::net::TcpStream::connect(("127.0.0.1", port + 2063)).expect("the metrics port");
     }
+    place.says(&client("new-cluster --timeout 30s"), 0, "");
     place.comes_to_say(&client("status --can-stop 1"), "1 of 2 voters would serve");
     place.says(&client(&format!("member add 3 {address} --timeout 30s")), 0, "is a voter");
     eventually("1 can stop", || (place.run(&client("status --can-stop 1")).0 == Some(0)).then_some(()));
@@ -419,7 +434,7 @@ async fn forward(port: u16) -> u16 {
     let forwarded = listener.local_addr().unwrap().port();
     tokio::spawn(async move {
         while let Ok((mut caller, _)) = listener.accept().await {
-            let mut node = tokio::net::TcpStream::connect(("127.0.0.1", port)).await.unwrap();
+            let Ok(mut node) = tokio::net::TcpStream::connect(("127.0.0.1", port)).await else { continue };
             tokio::spawn(async move { tokio::io::copy_bidirectional(&mut caller, &mut node).await });
         }
     });
@@ -431,6 +446,7 @@ async fn a_node_from_init_is_reached_through_a_forwarded_tcp_port() {
     let (place, ports) = Place::with_nodes(1);
     let _node = place.serve("serve --config out/node-1/node.toml");
     let nodes = format!("RAFT_CLIENT_NODES=1=127.0.0.1:{}", forward(ports[0]).await);
+    place.says(&format!("{nodes} new-cluster --config out/client/client.toml --tcp --timeout 30s"), 0, "");
     for flag in ["", "--tcp"] {
         place.comes_to_say(&format!("{nodes} status --config out/client/client.toml {flag}"), "leader");
     }

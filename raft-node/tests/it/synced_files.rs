@@ -99,7 +99,14 @@ fn cert_syncs_its_files() {
 fn init_syncs_its_files() {
     let dir = tempfile::tempdir().unwrap();
     let line = "init --cluster prod --node 1=a:1,2=b:1 --etcd --out new/prod";
-    assert_syncs(dir.path(), line, 0, "new/prod/node-2/data/NEW_CLUSTER");
+    assert_syncs(dir.path(), line, 0, "new/prod/node-2/node.toml");
+}
+
+#[test]
+fn new_cluster_syncs_its_request() {
+    let dir = tempfile::tempdir().unwrap();
+    assert_syncs(dir.path(), "init --cluster prod --node 1=a:1 --out prod", 0, "prod/node-1/node.toml");
+    assert_syncs(dir.path(), "new-cluster --config prod/node-1/node.toml", 0, "prod/node-1/data/NEW_CLUSTER");
 }
 
 #[test]

@@ -103,9 +103,7 @@ impl Run {
         self.step("ask for a cluster", &format!("node {machine}"));
         self.judge.borrow_mut().at_mut(machine).is_asked = true;
         let command = self.machines.borrow().new_cluster(self.judge.borrow().in_use[&machine]);
-        execute(command).await?;
-        self.stop(&[machine])?;
-        self.start(&[machine], &Start::Unit)
+        execute(command).await
     }
 
     /// Saves a snapshot, which later restores use.

@@ -63,6 +63,9 @@ pub struct NodeConfig {
     /// Addresses (`host:port`) of all nodes with which the cluster begins, this one included, as others reach them. A
     /// node that joins needs none: the members that are to add it know its address, and introduce themselves.
     pub peers: BTreeMap<NodeId, String>,
+    /// The members with which this node bootstraps a cluster if it is asked to. These are the `peers`, if the settings
+    /// have a list of them and this node is among them. Otherwise there are none.
+    pub initial_members: BTreeMap<NodeId, String>,
     /// Certificates.
     pub tls: TlsFiles,
     /// Settings of the protocol.
@@ -457,6 +460,7 @@ impl NodeConfig {
         let data_dir = overrides.data_dir.map_or_else(|| source.data_dir(&node.data_dir), Ok)?;
         let joins_by_itself = node.join.unwrap_or(true);
         let join = overrides.join || joins_by_itself && !is_new_cluster(&data_dir);
+        let lists_peers = !peers.is_empty();
         let mut peers = match peers.is_empty() {
             true if join => BTreeMap::new(),
             true if joins_by_itself => {
@@ -524,6 +528,7 @@ impl NodeConfig {
             congestion_control: node.congestion_control.into(),
             join,
             repair: node.repair.unwrap_or(true),
+            initial_members: if lists_peers && peers.contains_key(&id) { peers.clone() } else { BTreeMap::new() },
             peers,
             tls,
             raft,

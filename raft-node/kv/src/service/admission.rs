@@ -77,6 +77,9 @@ impl GroupService for KvService {
                     users::explained(Some(&caller), &request, response)
                 })))
             }
+            Request::Bootstrap { group: GroupId::FIRST, is_dry_run } => {
+                Ok(Some(Box::pin(self.bootstrap.clone().respond(self.raft().clone(), name.to_owned(), is_dry_run))))
+            }
             _ => {
                 let Some(piece) = self.backups.handle(self.raft(), name, request) else { return Ok(None) };
                 Ok(Some(if is_client(name) {

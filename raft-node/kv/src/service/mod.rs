@@ -6,6 +6,7 @@
 mod admission;
 mod alarm;
 mod auth;
+mod bootstrap;
 mod budget;
 mod changes;
 mod decoded;
@@ -31,6 +32,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::time::{Duration, SystemTime};
 
 pub use admission::{ALARM, Rules};
+pub use bootstrap::Bootstrap;
 use budget::Budget;
 use bytes::Bytes;
 pub use changes::Changes;
@@ -149,6 +151,7 @@ pub struct KvService {
     leaders: watch::Receiver<Option<NodeId>>,
     rules: Rules,
     duties: Duties,
+    bootstrap: Bootstrap,
     budget: Budget,
     /// As it was measured last.
     disk: Mutex<Disk>,
@@ -194,7 +197,13 @@ impl KvService {
     }
 
     /// For [`ClusterNode::start`](raft_node_cluster::node::ClusterNode::start).
-    pub fn new(router: Arc<Router>, store: KvMonitor, rules: Rules, duties: Duties) -> Arc<KvService> {
+    pub fn new(
+        router: Arc<Router>,
+        store: KvMonitor,
+        rules: Rules,
+        duties: Duties,
+        bootstrap: Bootstrap,
+    ) -> Arc<KvService> {
         let raft = router.raft.clone();
         let progress = store.progress();
         let is_switching = watch::Sender::new(duties.url.is_some());
@@ -205,6 +214,7 @@ impl KvService {
             progress,
             rules,
             duties,
+            bootstrap,
             budget: Budget::default(),
             disk: Mutex::default(),
             reserve: AtomicU64::new(0),

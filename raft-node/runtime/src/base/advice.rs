@@ -63,7 +63,7 @@ pub trait Advice: Sync {
 
     /// How the operator asks for a new cluster.
     fn ask_for_cluster(&self) -> &'static str {
-        "put a file NEW_CLUSTER into its data directory"
+        "put a file NEW_CLUSTER into its data directory, and restart this node"
     }
 
     /// Why a node that is to join a cluster waits, and how to go on.
@@ -107,7 +107,7 @@ impl dyn Advice + '_ {
     pub(crate) fn awaits_founders(&self, missing: &[NodeId]) -> String {
         format!(
             "it has no data, and begins no cluster until all founders have answered (is its disk mounted?). It waits for {}. \
-             To begin a new cluster without that answer, {}, and restart this node",
+             To begin a new cluster without that answer, {}",
             missing.iter().map(|id| self.name(*id)).collect::<Vec<_>>().join(", "),
             self.ask_for_cluster()
         )

@@ -9,11 +9,11 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result, bail, ensure};
 use raft_net::durable;
+use raft_node_kv::service::Bootstrap;
 use serde_json::{Value, json};
 
 use crate::cli::templates::{CLIENT, Templates};
 use crate::cli::{AuthorityArgs, CertCommand, OutArgs, cert, values};
-use crate::daemon::new_cluster;
 
 const CLUSTER: &str = "demo";
 /// Describes the cluster to other programs. It is written first, and shows that the other files may be replaced.
@@ -95,7 +95,8 @@ impl Folder {
             write(&self.file(id, "toml"), &(templates.node(id, &format!("node-{id}.data"), listen, &more) + &etcd))?;
             let data_dir = self.file(id, "data");
             if self.nodes.is_none() && !data_dir.exists() {
-                let marked = durable::create_dir_all(&data_dir, 0o700).and_then(|()| new_cluster::mark(&data_dir));
+                let marked =
+                    durable::create_dir_all(&data_dir, 0o700).and_then(|()| Bootstrap::write_request(&data_dir));
                 marked.with_context(|| format!("cannot write in {}", data_dir.display()))?;
             }
         }

@@ -20,7 +20,7 @@ use super::addresses::{self, host_of, parse_node};
 use crate::cli::revoke::LIST_FILE;
 use crate::cli::templates::CLIENT;
 use crate::cli::{AuthorityArgs, CertCommand, Done, OutArgs, cert, output, parse_days, values};
-use crate::daemon::{self, new_cluster};
+use crate::daemon;
 
 #[derive(Debug, Subcommand)]
 pub(super) enum Further {
@@ -98,7 +98,7 @@ fn node(folder: &FolderArgs, text: &str, id: u64, address: &str, etcd_port: Opti
     own.remove("name");
     own.insert("id".into(), i64::try_from(id).map_or_else(|_| id.to_string().into(), Value::from));
     own.insert("join".into(), true.into());
-    own.insert("data_dir".into(), new_cluster::DATA_DIR.into());
+    own.insert("data_dir".into(), super::DATA_DIR.into());
     own.insert("listen".into(), addresses::listen(address)?.to_string().into());
     own.insert("advertise".into(), address.into());
     if let Some(listen) = like.metrics_listen {

@@ -16,6 +16,7 @@ mod source;
 
 mod check;
 
+use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::path::Path;
 use std::thread;
@@ -87,6 +88,7 @@ pub(crate) async fn prepare(
     identity.peers.keys().for_each(|id| member_names::note(*id, ""));
     member_names::note(identity.id, &config.name);
     config.join = !new_cluster::is_marked(&config.data_dir);
+    config.initial_members = if drop_in.joins { BTreeMap::new() } else { identity.peers.clone() };
     drop_in.has_begun_alone = identity.has_begun_alone;
     // etcd needs `--initial-advertise-peer-urls` only at the first start.
     if let Some(own) = identity.peers.get(&identity.id).filter(|_| drop_in.address == DEFAULT_ADDRESS) {

@@ -115,13 +115,12 @@ impl Member {
         running
     }
 
-    /// Starts a founder as an operator does who wants a cluster without one that is down: it waits, and is started again.
+    /// Starts a founder as an operator does who wants a cluster without one that is down: it waits, and is asked to go on.
     async fn start_as_asked(&self, folder: &Folder, more: &str) -> Running {
         let waiting = self.start(folder, more);
         waiting.prints("raft-node new-cluster --data-dir").await;
-        folder.says(&format!("new-cluster --data-dir {}", self.name), 0, "Restart the node");
-        drop(waiting);
-        self.start(folder, more)
+        folder.says(&format!("new-cluster --data-dir {}", self.name), 0, "The node runs");
+        waiting
     }
 
     /// The real etcd in this place.
