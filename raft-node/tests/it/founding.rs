@@ -160,11 +160,9 @@ async fn empty_founders_wait_for_the_one_that_is_down_unless_a_cluster_is_asked_
         tokio::time::timeout(Duration::from_secs(5), one.raft().leader().wait_for(Option::is_some)).await.is_ok();
     assert!(!elected);
     eventually("it says for whom it waits", async || {
-        two.raft()
-            .not_ready()
-            .await
-            .unwrap()
-            .filter(|why| why.contains("waits for node 3.") && why.contains("NEW_CLUSTER"))
+        two.raft().not_ready().await.unwrap().filter(|why| {
+            why.contains(&format!("waits for node 3 at {}.", site.address(3))) && why.contains("NEW_CLUSTER")
+        })
     })
     .await;
 

@@ -1,6 +1,6 @@
 //! The settings that only etcd's flags can make. They serve the program, and are no part of the library's interface.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -149,6 +149,8 @@ pub struct DropIn {
     pub address: String,
     /// The same for the other members at its first start; or why these are not known, which matters only then.
     pub initial_peers: Result<Vec<String>, String>,
+    /// The names in `--initial-cluster`, by address. There are none if that flag is not given.
+    pub initial_names: BTreeMap<String, String>,
     pub token: String,
     /// Whether its first start joins a running cluster.
     pub joins: bool,

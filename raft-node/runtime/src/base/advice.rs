@@ -1,5 +1,6 @@
 //! The steps that messages advise. The program that starts a node says what its own commands for them are.
 
+use std::collections::BTreeMap;
 use std::fmt::Display;
 
 use raft_core::NodeId;
@@ -104,11 +105,15 @@ pub trait Advice: Sync {
 
 impl dyn Advice + '_ {
     /// Why an empty founder waits for the `missing` founders, and how to go on.
-    pub(crate) fn awaits_founders(&self, missing: &[NodeId]) -> String {
+    pub(crate) fn awaits_founders(&self, missing: &[NodeId], addresses: &BTreeMap<NodeId, String>) -> String {
+        let named = |id: &NodeId| match addresses.get(id) {
+            Some(address) => format!("{} at {}", self.name(*id), raft_net::harmless(address)),
+            None => self.name(*id),
+        };
         format!(
             "it has no data, and begins no cluster until all founders have answered (is its disk mounted?). It waits for {}. \
              To begin a new cluster without that answer, {}",
-            missing.iter().map(|id| self.name(*id)).collect::<Vec<_>>().join(", "),
+            missing.iter().map(named).collect::<Vec<_>>().join(", "),
             self.ask_for_cluster()
         )
     }

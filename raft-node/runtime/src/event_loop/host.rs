@@ -266,7 +266,9 @@ impl<T: Transport> Host<T> {
             let advice = self.tools.advice;
             match self.reception.advance(now, &mut group.participation) {
                 Some(Advance::HasAsked) => group.driver.restart_election_timer(now),
-                Some(Advance::WaitsFor(missing)) => tracing::warn!(group = %id, "{}", advice.awaits_founders(&missing)),
+                Some(Advance::WaitsFor(missing)) => {
+                    tracing::warn!(group = %id, "{}", advice.awaits_founders(&missing, &group.raft.addresses().borrow()));
+                }
                 Some(Advance::SoughtBy(peer)) => tracing::error!("{}", advice.is_sought(self.tools.id, peer)),
                 None => {}
             }

@@ -11,6 +11,7 @@ use crate::base::advice::Advice;
 use crate::base::metrics::SnapshotStats;
 use crate::base::reply::RequestError;
 use crate::handle::Raft;
+use crate::peers::member;
 use crate::peers::status::{Refusal, Standing};
 
 /// How long a write to the disk may take before it is reported as a problem: a disk that works takes milliseconds.
@@ -106,7 +107,8 @@ fn refused(status: &Status, standing: &Standing, advice: &dyn Advice) -> Option<
     let is_no_member = |refusal: &Refusal| matches!(refusal.code, CloseCode::WrongNode | CloseCode::Removed);
     let Some(refusal) = refusals.find(|(_, refusal)| !is_joining || !is_no_member(refusal)) else {
         let awaited: Vec<_> = standing.awaited.iter().copied().filter(|id| status.membership.contains(*id)).collect();
-        return (is_blank && !awaited.is_empty()).then(|| advice.awaits_founders(&awaited));
+        let addresses = || member::addresses(&status.membership, &BTreeMap::new());
+        return (is_blank && !awaited.is_empty()).then(|| advice.awaits_founders(&awaited, &addresses()));
     };
     match refusal {
         (peer, refusal) if is_no_member(refusal) => Some(format!(

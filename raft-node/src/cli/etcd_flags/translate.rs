@@ -73,7 +73,7 @@ pub(crate) fn translate(given: &Given, environment: &[(OsString, OsString)]) -> 
     if name.len() > 256 || name.contains(char::is_control) {
         return Err(given.invalid("name", "may have at most 256 bytes, and no control characters"));
     }
-    let InitialCluster { peer_urls, initial_peers } = initial_cluster(given, &mut warnings)?;
+    let InitialCluster { peer_urls, initial_peers, initial_names } = initial_cluster(given, &mut warnings)?;
     let PeerListeners { each: peer_listeners, main: listen, has_tls } = peer_listeners(given, &peer_urls[0])?;
     let client_urls = client_urls(given)?;
     let Listeners { clients: listeners, metrics } = Listeners::read(given)?;
@@ -105,6 +105,7 @@ pub(crate) fn translate(given: &Given, environment: &[(OsString, OsString)]) -> 
         client_urls,
         peer_listeners,
         initial_peers,
+        initial_names,
         token: given.text("initial-cluster-token").to_owned(),
         joins: match given.text("initial-cluster-state") {
             "new" => false,
@@ -172,6 +173,7 @@ struct InitialCluster {
     peer_urls: Vec<String>,
     /// As in [`DropIn`].
     initial_peers: Result<Vec<String>, String>,
+    initial_names: BTreeMap<String, String>,
 }
 
 fn initial_cluster(given: &Given, warnings: &mut Vec<String>) -> Result<InitialCluster> {
@@ -202,6 +204,7 @@ fn initial_cluster(given: &Given, warnings: &mut Vec<String>) -> Result<InitialC
     if advertised.len() > 1 || members.values().any(|urls| urls.len() > 1) {
         warnings.push("a member has several peer URLs, but only the first of each member is dialled".to_owned());
     }
+    let initial_names = members.iter().map(|(name, urls)| (urls[0].1.clone(), (*name).to_owned())).collect();
     let mut problem = None;
     match members.remove(given.text("name")) {
         Some(own) => {
@@ -231,7 +234,7 @@ fn initial_cluster(given: &Given, warnings: &mut Vec<String>) -> Result<InitialC
         problem = Some(given.invalid("initial-cluster", "has two members at one address"));
     }
     let initial_peers = problem.map_or(Ok(others), |problem| Err(problem.to_string()));
-    Ok(InitialCluster { peer_urls: advertised, initial_peers })
+    Ok(InitialCluster { peer_urls: advertised, initial_peers, initial_names })
 }
 
 struct PeerListeners {

@@ -45,6 +45,13 @@ impl Identity {
         Identity { cluster, id: member_id(address), peers, has_begun_alone: false }
     }
 
+    /// Whether both stand for the same member of the same cluster. The random part of a lone founder's name does not count.
+    pub(super) fn is_like(&self, other: &Identity) -> bool {
+        let are_alone = self.peers.len() == 1 && other.peers.len() == 1;
+        let parts = if are_alone { 3 } else { usize::MAX };
+        self.id == other.id && self.cluster.split('-').take(parts).eq(other.cluster.split('-').take(parts))
+    }
+
     pub(crate) fn read(dir: &Path) -> Result<Option<Self>> {
         let path = dir.join(IDENTITY);
         let bytes = match fs::read(&path) {
@@ -95,6 +102,23 @@ mod tests {
         assert_ne!(name(&a, &[&b, &c], "x"), name(&a, &[&b], "x"));
         assert_ne!(name(&a, &[&b, &c], "x"), name(&a, &[&b, &c], "y"));
         assert_ne!(name(&a, &[], "x"), name(&a, &[], "x"));
+    }
+
+    #[test]
+    fn only_other_members_or_another_token_make_another_identity() {
+        let of = |own, others: &[&str], origin| {
+            Identity::of_founder(own, &others.iter().map(|other| (*other).to_owned()).collect::<Vec<_>>(), origin)
+        };
+        for (case, one, other, expected) in [
+            ("the same flags", of("a:1", &["b:1", "c:1"], "x"), of("a:1", &["c:1", "b:1"], "x"), true),
+            ("the same flags of a lone member", of("a:1", &[], "x"), of("a:1", &[], "x"), true),
+            ("a peer's address", of("a:1", &["b:1"], "x"), of("a:1", &["b:2"], "x"), false),
+            ("another place in the list", of("a:1", &["b:1"], "x"), of("b:1", &["a:1"], "x"), false),
+            ("the token", of("a:1", &[], "x"), of("a:1", &[], "y"), false),
+            ("it is alone no more", of("a:1", &[], "x"), of("a:1", &["b:1"], "x"), false),
+        ] {
+            assert_eq!(one.is_like(&other), expected, "{case}");
+        }
     }
 
     #[test]

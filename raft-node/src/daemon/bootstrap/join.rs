@@ -37,14 +37,35 @@ enum Obstacle {
     NoAnswer(String),
 }
 
+/// What a node does if no member answers.
+#[derive(Clone, Copy)]
+pub(super) enum IfSilent<'a> {
+    Wait,
+    /// It goes on with the identity that it has.
+    Keep(&'a Identity),
+}
+
 /// Not that of this node's address: a member that has moved away may have that.
 fn asking_id(drop_in: &DropIn) -> NodeId {
     member_id(&format!("joining.{}", drop_in.address))
 }
 
-/// Waits for as long as no member answers.
-pub(super) async fn ask_members(config: &NodeConfig, drop_in: &DropIn, members: &[String]) -> Result<Found> {
+pub(super) async fn ask_members(
+    config: &NodeConfig,
+    drop_in: &DropIn,
+    members: &[String],
+    if_silent: IfSilent<'_>,
+) -> Result<Found> {
+    let kept = match if_silent {
+        IfSilent::Wait => None,
+        IfSilent::Keep(identity) => {
+            Some(Found { identity: identity.clone(), has_only_https: false, has_leader: false })
+        }
+    };
     if members.is_empty() {
+        if let Some(kept) = kept {
+            return Ok(kept);
+        }
         bail!("--initial-cluster-state is existing, but --initial-cluster names no other member to join");
     }
     let holder = drop_in.holder(&config.cluster, asking_id(drop_in), config.listen);
@@ -65,6 +86,11 @@ pub(super) async fn ask_members(config: &NodeConfig, drop_in: &DropIn, members: 
         }
         if let Some(found) = without_leader {
             return Ok(found);
+        }
+        if not_added_since.is_none()
+            && let Some(kept) = kept
+        {
+            return Ok(kept);
         }
         if not_added_since.is_some_and(|since| since.elapsed() >= ADDED_WITHIN) {
             let (name, urls) = (&drop_in.name, drop_in.peer_urls.join(","));

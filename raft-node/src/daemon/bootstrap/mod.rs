@@ -15,13 +15,14 @@ mod relocate;
 mod source;
 
 mod check;
+mod first_start;
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::path::Path;
 use std::thread;
 
-use anyhow::{Context as _, Result, anyhow, ensure};
+use anyhow::{Context as _, Result, ensure};
 use raft_node::config::NodeConfig;
 use raft_node::config::drop_in::DropIn;
 use raft_node_etcd::files::{DATABASE, FOLDER};
@@ -33,10 +34,10 @@ pub(crate) use self::convert::ShowProgress;
 use self::data_dir::DataDir;
 pub(crate) use self::identity::{DEFAULT_ADDRESS, Identity};
 use super::node::check_certificates;
-use super::{layout, member_names, new_cluster, schemes, stopped};
+use super::{layout, member_names, new_cluster, schemes};
 
 /// Returns the settings with the node's id, cluster and peers, and with the folder of its files as the data directory.
-/// `is_restart`: the process has started itself again, for a repair, and so `--force-new-cluster` does not apply.
+/// `is_restart`: the process has started itself again, with flags that it has acted on already.
 pub(crate) async fn prepare(
     mut config: NodeConfig,
     is_restart: bool,
@@ -61,7 +62,7 @@ pub(crate) async fn prepare(
         config.listen = source::advertised_listener(&drop_in).await.unwrap_or(config.listen);
     }
     let identity = match data_dir::classify(&dir)? {
-        DataDir::Empty => begin(&config, &drop_in).await?,
+        DataDir::Empty => first_start::run(&config, &drop_in, None).await?,
         DataDir::OfMember { identity, lacks_database } => {
             if lacks_database {
                 tracing::warn!(
@@ -72,7 +73,15 @@ pub(crate) async fn prepare(
             if config.data_dir == dir && relocate::if_due(&dir)? {
                 config.data_dir.clone_from(&folder);
             }
-            identity
+            let mut stored = config.clone();
+            identity.apply(&mut stored);
+            let is_blank = !is_restart && in_thread(move || Ok(first_start::is_blank(&stored))).await?;
+            // As in etcd, later starts may leave out --initial-cluster. Its default would bootstrap a cluster of one.
+            if is_blank && !drop_in.initial_names.is_empty() {
+                first_start::run(&config, &drop_in, Some(identity)).await?
+            } else {
+                identity
+            }
         }
         DataDir::OfEtcd => {
             let config = config.clone();
@@ -85,7 +94,9 @@ pub(crate) async fn prepare(
         placeholder::write(&folder)?;
     }
     identity.apply(&mut config);
-    identity.peers.keys().for_each(|id| member_names::note(*id, ""));
+    for (id, address) in &identity.peers {
+        member_names::note(*id, drop_in.initial_names.get(address).map_or("", String::as_str));
+    }
     member_names::note(identity.id, &config.name);
     config.join = !new_cluster::is_marked(&config.data_dir);
     config.initial_members = if drop_in.joins { BTreeMap::new() } else { identity.peers.clone() };
@@ -135,33 +146,4 @@ async fn in_thread<T: Send + 'static>(work: impl FnOnce() -> Result<T> + Send + 
     let (done, result) = oneshot::channel();
     thread::Builder::new().name("prepare".into()).spawn(move || drop(done.send(work())))?;
     result.await.context("the thread that prepares the data directory is gone")?
-}
-
-/// The first start: joins a cluster or founds one, and stores the identity that the node has there.
-async fn begin(config: &NodeConfig, drop_in: &DropIn) -> Result<Identity> {
-    let dir = &config.data_dir;
-    let others = drop_in.initial_peers.as_ref().map_err(|why| anyhow!("{why}"))?;
-    if !others.is_empty() {
-        drop_in.peer_trust.check().map_err(anyhow::Error::msg)?;
-    }
-    layout::prepare(dir).map_err(|error| stopped::explain(config, error))?;
-    let mut known = drop_in.initial_schemes.clone();
-    let identity = if drop_in.joins && !drop_in.forces_new_cluster {
-        let join::Found { identity, has_only_https, .. } = join::ask_members(config, drop_in, others).await?;
-        if has_only_https {
-            known.http.clear();
-            known.has_https = true;
-        }
-        new_cluster::unmark(dir)?;
-        identity
-    } else {
-        new_cluster::mark_first_start(dir).with_context(|| format!("cannot write in {}", dir.display()))?;
-        let identity = Identity::of_founder(&drop_in.address, others, &format!("token {}", drop_in.token));
-        Identity { has_begun_alone: others.is_empty(), ..identity }
-    };
-    let mut config = config.clone();
-    identity.apply(&mut config);
-    schemes::write(&config, &known)?;
-    identity.write(dir)?;
-    Ok(identity)
 }

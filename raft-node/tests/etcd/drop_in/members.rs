@@ -221,3 +221,33 @@ async fn a_cluster_with_our_certificates_takes_a_member_under_the_id_that_it_has
     let has_two_voters = || nodes.folder.run("member list").1.matches("voter").count() == 2;
     eventually("it votes", async || has_two_voters().then_some(())).await;
 }
+
+#[tokio::test]
+async fn a_member_without_an_entry_takes_corrected_flags_and_keeps_its_log_if_they_are_the_same() {
+    let (folder, [one, two, three, nobody]) = (Folder::new(), members());
+    let mistaken = Member { name: three.name.clone(), ..nobody };
+    let waiting = [&one, &two].map(|member| member.start(&folder, &initial(&[&one, &two, &mistaken])));
+    waiting[0].prints(&format!("m3 ({}) at {}", mistaken.id(), mistaken.peer)).await;
+    drop(waiting);
+
+    let all = initial(&[&one, &two, &three]);
+    let [first, _two] = [&one, &two].map(|member| member.start(&folder, &all));
+    first.prints(&format!("It waits for m3 ({}) at {}", three.id(), three.peer)).await;
+    // Member 2 has met its log by now. Some start scripts say `existing` once there is a data directory.
+    drop(first);
+    let _running = [one.start(&folder, &joining(&[&one, &two, &three])), three.start(&folder, &all)];
+    for member in [&one, &two, &three] {
+        member.ready().await;
+    }
+}
+
+#[tokio::test]
+async fn a_new_member_that_was_started_with_the_state_new_joins_once_that_is_corrected() {
+    let (folder, [one, two]) = (Folder::new(), members());
+    let _one = one.serve(&folder, "").await;
+    one.put("a").await;
+    one.ctl(&folder, &format!("member add {} --peer-urls {}", two.name, two.url())).await;
+    two.refuses(&folder, &initial(&[&one, &two]), "already been bootstrapped").await;
+    let _two = two.serve(&folder, &joining(&[&one, &two])).await;
+    assert!(two.has("a").await);
+}
