@@ -13,6 +13,8 @@ use raft_node_runtime::layout::{LOST_AND_FOUND, REPLICA_UNFINISHED, STATE};
 pub(crate) const MEMBER: &str = raft_node_runtime::layout::MEMBER;
 /// Says that the first start of a founder in place of etcd has not stored the initial voters yet.
 pub(crate) const FIRST_START: &str = "FIRST_START";
+/// Says that `--force-new-cluster` has acted, and has been among the flags of each start since.
+pub(crate) const FORCED: &str = "FORCED";
 /// The id and the cluster of a node that is started in place of etcd.
 pub(crate) const IDENTITY: &str = "identity";
 /// The same while it is written.
@@ -36,6 +38,7 @@ pub(crate) const LAYOUT: Layout = Layout {
     kept: &[
         IDENTITY,
         IDENTITY_UNFINISHED,
+        FORCED,
         CONVERTING,
         KEPT_FOR_ETCD,
         OTHER_CLUSTER,

@@ -74,17 +74,7 @@ impl Run {
                 self.serving(&[one], WATCH).await;
             }
             Incident::ForceBesideStopped => self.force_beside_stopped(one, &two, dice).await?,
-            Incident::ForceFlagLeftInUnit => {
-                self.force_alone(one).await?;
-                self.add(one, &two).await?;
-                if dice.chance(1, 2) {
-                    self.stop(&founders)?;
-                    self.start(&two, &Start::Unit)?;
-                }
-                self.stop(&[one])?;
-                self.start(&[one], &Start::Force)?;
-                self.serving(&[one], WATCH).await;
-            }
+            Incident::ForceFlagLeftInUnit => self.force_flag_left_in_unit(one, &two, dice).await?,
             Incident::EmptyRemovedFounders => {
                 self.add(one, &[LONE]).await?;
                 for founder in two {
@@ -126,6 +116,21 @@ impl Run {
         }
         self.check_rivals().await;
         Ok(())
+    }
+
+    /// The cluster of a forced member grows again, and goes on without it. Then it returns, perhaps before the others.
+    async fn force_flag_left_in_unit(&self, forced: Machine, others: &[Machine], dice: &mut Dice) -> Result<()> {
+        self.force_alone(forced).await?;
+        self.add(forced, others).await?;
+        self.stop(&[forced])?;
+        self.expect_service(others).await?;
+        if dice.chance(2, 3) {
+            self.stop(others)?;
+        }
+        self.start(&[forced], &Start::FlagLeft)?;
+        self.serving(&[forced], 2 * GLANCE).await;
+        self.start(others, &Start::Unit)?;
+        self.expect_service(&FOUNDERS).await
     }
 
     /// Some founders are restored, perhaps from the very snapshot from which their cluster has begun.
@@ -200,7 +205,7 @@ impl Run {
             sleep(GLANCE).await;
         }
         // The flag may have been left in the unit.
-        self.start(&[forced], if dice.chance(1, 2) { &Start::Force } else { &Start::Unit })?;
+        self.start(&[forced], if dice.chance(1, 2) { &Start::FlagLeft } else { &Start::Unit })?;
         self.expect_service(&[forced]).await?;
         if !is_majority_first {
             self.start(majority, &Start::Unit)?;

@@ -26,8 +26,10 @@ const SECRET: &str = "chaos-chaos-chaos-chaos-chaos-chaos";
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Start {
     Unit,
-    /// The unit's flags and `--force-new-cluster`.
+    /// The unit's flags and `--force-new-cluster`, by an operator who means it, and so has armed the flag.
     Force,
+    /// The same flags, because nobody has taken that one out since the last start. It must have no effect.
+    FlagLeft,
     /// The flags that `etcdctl member add` prints for a cluster with these members.
     Join(Vec<Machine>),
 }
@@ -83,9 +85,13 @@ impl Machines {
         let listed: &[Machine] = if machine == LONE { &[LONE] } else { &FOUNDERS };
         let (members, extra) = match how {
             Start::Unit => (listed, ""),
-            Start::Force => (listed, "--force-new-cluster"),
+            Start::Force | Start::FlagLeft => (listed, "--force-new-cluster"),
             Start::Join(members) => (&members[..], "--initial-cluster-state existing"),
         };
+        let spent = self.data(directory).join("member/FORCED");
+        if *how == Start::Force && spent.exists() {
+            fs::remove_file(spent)?;
+        }
         let flags = format!(
             "etcd {} {extra} --listen-client-urls http://{} --listen-peer-urls {} --log-format console {}",
             self.member_flags(machine, directory, members),

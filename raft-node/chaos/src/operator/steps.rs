@@ -45,6 +45,7 @@ impl Run {
             let kind = match how {
                 Start::Unit => "start",
                 Start::Force => "start with --force-new-cluster",
+                Start::FlagLeft => "start with the flag left in the unit",
                 Start::Join(_) => "start to join",
             };
             self.step(kind, &format!("node {machine} with data-{directory}"));

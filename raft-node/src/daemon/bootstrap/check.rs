@@ -11,7 +11,7 @@ use raft_node_etcd::files::{Database, Directory, Error, FOLDER, Inspection, WAL}
 use super::data_dir::{self, DataDir};
 use super::{convert, refusal};
 use crate::daemon::certificates::Certificates;
-use crate::daemon::services;
+use crate::daemon::{layout, services};
 
 /// What a dry run has found.
 #[derive(Debug, Default)]
@@ -77,7 +77,12 @@ impl Report {
                 Some(DataDir::OfEtcd) => self.check_conversion(&dir.join(FOLDER), drop_in, wal_dir, has_snapshot),
                 Some(DataDir::OfMember { identity, .. }) => {
                     self.notes.push(format!("{} has data of raft-node, which were not read.", dir.display()));
-                    identity.peers.len() > 1 && !drop_in.forces_new_cluster
+                    let is_spent = data_dir::files_in(dir).join(layout::FORCED).exists();
+                    if drop_in.forces_new_cluster && is_spent {
+                        self.notes
+                            .push("--force-new-cluster has acted already, so a start would ignore it.".to_owned());
+                    }
+                    identity.peers.len() > 1 && (!drop_in.forces_new_cluster || is_spent)
                 }
                 Some(DataDir::Unusable(why)) => {
                     self.refusals.push(refusal::of(&why, dir));
@@ -100,7 +105,7 @@ impl Report {
         let Some(others) = self.take(drop_in.initial_peers.as_ref().map_err(|why| anyhow!("{why}"))) else {
             return false;
         };
-        if drop_in.joins && !drop_in.forces_new_cluster && !has_snapshot {
+        if drop_in.joins && !has_snapshot {
             if others.is_empty() {
                 self.refusals.push(anyhow!("--initial-cluster names no other member to join"));
             }

@@ -46,6 +46,9 @@ pub(crate) async fn prepare(
     let dir = config.data_dir.clone();
     let folder = dir.join(FOLDER);
     let mut drop_in = config.drop_in.clone().context("these are not the settings of etcd")?;
+    if !drop_in.forces_new_cluster {
+        force::arm(&data_dir::files_in(&dir))?;
+    }
     // A wrong certificate must not leave a cluster founded, or etcd's data converted.
     check_certificates(&config)?;
     if !dir.is_dir() {
@@ -61,6 +64,7 @@ pub(crate) async fn prepare(
     if drop_in.address != DEFAULT_ADDRESS {
         config.listen = source::advertised_listener(&drop_in).await.unwrap_or(config.listen);
     }
+    let mut is_first_start = true;
     let identity = match data_dir::classify(&dir)? {
         DataDir::Empty => first_start::run(&config, &drop_in, None).await?,
         DataDir::OfMember { identity, lacks_database } => {
@@ -76,6 +80,7 @@ pub(crate) async fn prepare(
             let mut stored = config.clone();
             identity.apply(&mut stored);
             let is_blank = !is_restart && in_thread(move || Ok(first_start::is_blank(&stored))).await?;
+            is_first_start = is_blank || !new_cluster::has_log(&config);
             // As in etcd, later starts may leave out --initial-cluster. Its default would bootstrap a cluster of one.
             if is_blank && !drop_in.initial_names.is_empty() {
                 first_start::run(&config, &drop_in, Some(identity)).await?
@@ -109,13 +114,11 @@ pub(crate) async fn prepare(
         }
     }
     drop_in.peer_urls = own_urls(&config, &drop_in)?;
-    let is_forced = drop_in.forces_new_cluster && new_cluster::has_log(&config) && !is_restart;
+    let is_forced = drop_in.forces_new_cluster && !is_restart;
     config.drop_in = Some(drop_in);
     if is_forced {
         let config = config.clone();
-        if in_thread(move || force::new_cluster(&config)).await? {
-            tracing::warn!("this is the only member now: take --force-new-cluster away before others are added");
-        }
+        in_thread(move || force::apply(&config, is_first_start)).await?;
     }
     Ok(config)
 }

@@ -251,3 +251,37 @@ async fn a_new_member_that_was_started_with_the_state_new_joins_once_that_is_cor
     let _two = two.serve(&folder, &joining(&[&one, &two])).await;
     assert!(two.has("a").await);
 }
+
+#[tokio::test]
+async fn force_new_cluster_acts_once_until_a_start_without_it() {
+    const FLAG: &str = "--force-new-cluster";
+    let (folder, [one, two, three]) = (Folder::new(), members());
+    let first = one.serve(&folder, FLAG).await;
+    let others = [one.admit(&folder, &two).await, one.admit(&folder, &three).await];
+    // Neither of these starts the member, so neither arms the flag.
+    one.refuses(&folder, "", "").await;
+    drop(first);
+    assert!(one.command(&folder, "--check").output().unwrap().status.success());
+    two.put("acknowledged").await;
+    drop(others);
+
+    let first = one.start(&folder, FLAG);
+    first.prints("is ignored").await;
+    let second = two.serve(&folder, "").await;
+    assert!(one.has("acknowledged").await);
+    drop((first, second));
+
+    let waiting = one.start(&folder, "");
+    eventually("it runs", async || one.probe("/livez").await).await;
+    drop(waiting);
+    let _alone = one.serve(&folder, FLAG).await;
+    assert_eq!(one.listing(&folder, &two).await, None);
+}
+
+#[tokio::test]
+async fn force_new_cluster_raises_the_revision_of_a_lone_member_too() {
+    let (folder, [member]) = (Folder::new(), members());
+    terminate(member.serve(&folder, "").await).await;
+    let _forced = member.serve(&folder, "--force-new-cluster").await;
+    assert!(member.api().ready().await.contents().await.0 > 1_000_000_000, "its directory may be an old copy");
+}
