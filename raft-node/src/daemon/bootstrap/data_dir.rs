@@ -94,7 +94,7 @@ pub(super) fn classify(dir: &Path) -> Result<DataDir> {
     if folder.is_symlink() && !folder.exists() {
         return Ok(DataDir::Unusable(Unusable::BrokenLink));
     }
-    if !folder.is_dir() && dir.join(DATABASE).exists() {
+    if !folder.is_dir() && dir.join(DATABASE).symlink_metadata().is_ok() {
         return Ok(DataDir::Unusable(Unusable::EtcdsFolder));
     }
     if let Some(name) = name_of_flat_data(dir) {
@@ -164,6 +164,7 @@ mod tests {
                 "" => fs::create_dir(path).unwrap(),
                 "identity" => identity.write(parent).unwrap(),
                 "placeholder" => placeholder::write(parent).unwrap(),
+                "db" => fs::write(path, "data").unwrap(),
                 _ => fs::write(path, "").unwrap(),
             }
         }

@@ -1,7 +1,8 @@
 //! `snap/db` and the empty folder `wal`, which supervisors of etcd take for the sign that a member has joined.
 //!
-//! `snap/db` is a socket that nobody listens at, so it cannot be opened: a job that copies it as a backup fails, and etcd
-//! does not start. Where no socket can be made it is a short text, as version 0.3.0 has written it. A note lies beside it.
+//! `snap/db` has no data, so it must pass `test -f` and yet fail to be copied as a backup. It is a symbolic link to
+//! `/proc/self/mem`: a regular file for every process, which cannot be read from its beginning. Archives keep the link, and
+//! etcd does not start on it. The node never opens it. Where no such link can be made it is a short text. A note lies beside it.
 
 use std::fs::{self, File};
 use std::io::{self, Read as _};
@@ -12,6 +13,10 @@ use anyhow::{Context as _, Result};
 use raft_net::durable;
 use raft_node_etcd::files::{DATABASE, SNAP, WAL};
 
+use crate::daemon::layout::IDENTITY;
+
+const UNREADABLE: &str = "/proc/self/mem";
+
 /// By this line the text is recognised. It must never change.
 const FIRST_LINE: &str = "This is a placeholder of raft-node, and no database of etcd.\n";
 const ADVICE: &str = "It has no data, so a copy of it is no backup. Use `etcdctl snapshot save`.\n";
@@ -21,22 +26,53 @@ const NOTE_TEXT: &str = "`db` is a placeholder of raft-node, and no database of 
     copied as a backup.\nFor a backup, run `etcdctl snapshot save FILE`, or `raft-node backup`.\nThis member's data are \
     in the other folders of `member`, and not in `snap` or `wal`.\n";
 
-/// The socket until it has its name.
-const UNFINISHED: &str = "snap/db.socket";
+/// The link until it has its name.
+const UNFINISHED: &str = "snap/db.link";
 
-/// Whether `snap/db` in the folder `member` is a placeholder of either kind.
-pub(super) fn is_in(folder: &Path) -> Result<bool> {
-    let path = folder.join(DATABASE);
-    Ok(is_socket(&path) || is_text(&path).with_context(|| format!("cannot read {}", path.display()))?)
+/// What is at `snap/db`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Found {
+    Missing,
+    /// The link.
+    Link,
+    /// The text, which versions up to 0.3.0 have written everywhere.
+    Text,
+    /// The socket of version 0.4.0, or what a tool has made of the link: an empty file, or a link with another prefix.
+    Remnant,
+    /// Anything else, which may be etcd's data.
+    Database,
 }
 
-/// Whether the folder `member` has the note. An archive has that even if it has left the socket out.
+fn look(folder: &Path) -> io::Result<Found> {
+    let path = folder.join(DATABASE);
+    let found = match path.symlink_metadata() {
+        Err(error) if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory) => {
+            return Ok(Found::Missing);
+        }
+        found => found?,
+    };
+    if found.is_symlink() {
+        let target = fs::read_link(&path)?;
+        if target.ends_with(UNREADABLE.trim_start_matches('/')) {
+            return Ok(if target == Path::new(UNREADABLE) { Found::Link } else { Found::Remnant });
+        }
+    }
+    let is_own_folder = || has_note(folder) || folder.join(IDENTITY).exists();
+    if found.file_type().is_socket() || found.is_file() && found.len() == 0 && is_own_folder() {
+        return Ok(Found::Remnant);
+    }
+    Ok(if is_text(&path)? { Found::Text } else { Found::Database })
+}
+
+/// Whether `snap/db` in the folder `member` is a placeholder of any kind.
+pub(super) fn is_in(folder: &Path) -> Result<bool> {
+    let found = look(folder).with_context(|| format!("cannot read {}", folder.join(DATABASE).display()))?;
+    Ok(!matches!(found, Found::Missing | Found::Database))
+}
+
+/// Whether the folder `member` has the note. An archive has that even if it has left the placeholder out.
 pub(super) fn has_note(folder: &Path) -> bool {
     folder.join(NOTE).is_file()
-}
-
-fn is_socket(path: &Path) -> bool {
-    fs::metadata(path).is_ok_and(|found| found.file_type().is_socket())
 }
 
 fn is_text(path: &Path) -> io::Result<bool> {
@@ -48,25 +84,25 @@ fn is_text(path: &Path) -> io::Result<bool> {
     Ok(start == FIRST_LINE.as_bytes())
 }
 
-/// Durably makes what is missing of the placeholders, and replaces the text by a socket.
+/// Durably makes what is missing of the placeholders, and replaces any other kind by the link.
 pub(super) fn write(folder: &Path) -> Result<()> {
-    let made = write_with(folder, make_socket);
+    let made = write_with(folder, make_link);
     made.with_context(|| format!("cannot make `{DATABASE}` and `{WAL}` in {}", folder.display()))
 }
 
-fn write_with(folder: &Path, make_socket: fn(&Path) -> io::Result<()>) -> io::Result<()> {
+fn write_with(folder: &Path, make_link: fn(&Path) -> io::Result<()>) -> io::Result<()> {
     let database = folder.join(DATABASE);
-    let is_missing = !database.try_exists()?;
-    if is_missing || is_text(&database)? {
+    let found = look(folder)?;
+    if !matches!(found, Found::Link | Found::Database) {
         durable::create_dir_all(&folder.join(SNAP), 0o700)?;
         let unfinished = folder.join(UNFINISHED);
         // A crash may have left it.
         let _ = fs::remove_file(&unfinished);
-        match make_socket(&unfinished).and_then(|()| fs::rename(&unfinished, &database)) {
+        match make_link(&unfinished).and_then(|()| fs::rename(&unfinished, &database)) {
             Ok(()) => durable::sync_name(&database)?,
             Err(error) => {
-                tracing::warn!(%error, "`{DATABASE}` cannot be a socket here, so a copy of it succeeds, and has no data");
-                if is_missing {
+                tracing::warn!(%error, "`{DATABASE}` cannot be a link here, so a copy of it may succeed, and has no data");
+                if found == Found::Missing {
                     durable::write(&database, [FIRST_LINE, ADVICE].concat(), durable::ORDINARY)?;
                 }
             }
@@ -84,34 +120,48 @@ fn write_with(folder: &Path, make_socket: fn(&Path) -> io::Result<()>) -> io::Re
     Ok(())
 }
 
-/// Unlike binding a socket, this takes a path of any length.
-#[cfg(target_os = "linux")]
-fn make_socket(path: &Path) -> io::Result<()> {
-    use rustix::fs::{CWD, FileType, Mode, mknodat};
-    Ok(mknodat(CWD, path, FileType::Socket, Mode::RUSR | Mode::WUSR, 0)?)
-}
-
-#[cfg(not(target_os = "linux"))]
-fn make_socket(path: &Path) -> io::Result<()> {
-    std::os::unix::net::UnixListener::bind(path).map(drop)
+fn make_link(path: &Path) -> io::Result<()> {
+    if !cfg!(target_os = "linux") {
+        return Err(io::ErrorKind::Unsupported.into());
+    }
+    std::os::unix::fs::symlink(UNREADABLE, path)
 }
 
 #[cfg(test)]
 mod tests {
+    use std::os::unix::fs::symlink;
+    use std::os::unix::net::UnixListener;
+
     use super::*;
 
     #[test]
-    fn the_text_stands_in_until_a_socket_can_be_made() {
-        let root = tempfile::tempdir().unwrap();
-        // Longer than the address of a socket may be.
-        let folder = root.path().join("member".repeat(30));
-        let copy = || fs::copy(folder.join(DATABASE), root.path().join("copy"));
-        write_with(&folder, |_| Err(io::ErrorKind::Unsupported.into())).unwrap();
-        assert!(is_in(&folder).unwrap() && has_note(&folder) && copy().is_ok());
-        for _ in 0..2 {
-            write(&folder).unwrap();
-            assert!(is_in(&folder).unwrap() && has_note(&folder) && copy().is_err());
+    fn every_kind_of_placeholder_becomes_a_regular_file_that_cannot_be_copied() {
+        type Make = fn(&Path) -> io::Result<()>;
+        let kinds: [(&str, Make); 5] = [
+            ("none", |_| Ok(())),
+            ("the text", |path| fs::write(path, FIRST_LINE)),
+            ("the socket", |path| UnixListener::bind(path).map(drop)),
+            ("an empty file from `tar -h`", |path| fs::write(path, "")),
+            ("a link that a tool has defused", |path| symlink("/rsyncd-munged//proc/self/mem", path)),
+        ];
+        for (kind, make) in kinds {
+            let root = tempfile::tempdir().unwrap();
+            let (folder, database) = (root.path(), root.path().join(DATABASE));
+            write(folder).unwrap();
+            fs::remove_file(&database).and_then(|()| make(&database)).unwrap();
+            assert_eq!(is_in(folder).unwrap(), kind != "none", "{kind}");
+            for _ in 0..2 {
+                write(folder).unwrap();
+                assert!(is_in(folder).unwrap() && database.is_file() && fs::read(&database).is_err(), "{kind}");
+            }
         }
+    }
+
+    #[test]
+    fn the_text_stands_in_where_no_link_can_be_made() {
+        let folder = tempfile::tempdir().unwrap();
+        write_with(folder.path(), |_| Err(io::ErrorKind::Unsupported.into())).unwrap();
+        assert!(look(folder.path()).unwrap() == Found::Text && has_note(folder.path()));
     }
 
     #[test]

@@ -115,7 +115,7 @@ pub(super) fn tree(dir: &Path) -> BTreeMap<PathBuf, u32> {
         let name = PathBuf::from(path.file_name().unwrap());
         if path.is_dir() {
             files.extend(tree(&path).into_iter().map(|(below, sum)| (name.join(below), sum)));
-        } else if path.is_file() {
+        } else if !path.is_symlink() {
             files.insert(name, crc32c::crc32c(&fs::read(&path).unwrap()));
         } else {
             // The placeholder cannot be read.

@@ -81,13 +81,13 @@ async fn the_placeholder_passes_for_data_nowhere() {
     let (folder, [member, other]) = (Folder::new(), members());
     stopped_member(&folder, &member).await;
     let database = folder.path("m1/member/snap/db");
-    assert!(folder.path("m1/member/wal").is_dir() && database.exists() && !database.is_dir());
+    assert!(folder.path("m1/member/wal").is_dir() && database.is_file());
     assert!(!Command::new("cp").arg(&database).arg(folder.path("copied")).output().unwrap().status.success());
     let note = fs::read_to_string(database.with_file_name("README")).unwrap();
     assert!(note.contains("etcdctl snapshot save"), "{note}");
     assert_ne!(member.start_etcd(&folder, "").exit_code().await, Some(0));
 
-    // An archive of etcd's folders, which has left the socket out.
+    // An archive of etcd's folders, which has left the link out.
     write(&other.dir(&folder), &["member/snap/README"]);
     other.refuses(&folder, "", "is a placeholder without data").await;
     fs::remove_dir_all(other.dir(&folder)).unwrap();
@@ -116,6 +116,22 @@ async fn the_placeholder_passes_for_data_nowhere() {
     fs::remove_file(record).unwrap();
     let _running = member.serve(&folder, "").await;
     assert!(member.has("kept").await && fs::read(&database).is_err());
+}
+
+#[tokio::test]
+async fn a_directory_opens_after_the_tools_that_copy_it_and_keeps_a_regular_placeholder() {
+    let (folder, [member]) = (Folder::new(), members());
+    stopped_member(&folder, &member).await;
+    fs::rename(member.dir(&folder), folder.path("original")).unwrap();
+    for copy in ["cp -a original/. m1", "tar -cC original . | tar -xC m1", "tar -chC original . | tar -xC m1"] {
+        let line = format!("rm -rf m1 && mkdir m1 && {copy} && test -f m1/member/snap/db");
+        assert!(
+            Command::new("sh").args(["-c", &line]).current_dir(folder.path("")).status().unwrap().success(),
+            "{copy}"
+        );
+        let _running = member.serve(&folder, "").await;
+        assert!(member.has("kept").await && fs::read(folder.path("m1/member/snap/db")).is_err(), "{copy}");
+    }
 }
 
 #[tokio::test]
