@@ -74,7 +74,7 @@ pub(crate) async fn prepare(
                     config.data_dir.display()
                 );
             }
-            if config.data_dir == dir && relocate::if_due(&dir)? {
+            if config.data_dir == dir && relocate::into_folder(&dir)? {
                 config.data_dir.clone_from(&folder);
             }
             let mut stored = config.clone();

@@ -14,7 +14,7 @@ use anyhow::{Context as _, Result, ensure};
 use raft_net::durable;
 use raft_node_cluster::repair;
 use raft_node_etcd::files::FOLDER;
-use raft_node_runtime::{founding, move_own};
+use raft_node_runtime::move_own;
 
 use super::data_dir::{is_mount_point, sync};
 use super::placeholder;
@@ -24,15 +24,8 @@ use crate::daemon::stopped;
 /// The name of the folder until the file `member` is out of its way.
 const NEW_FOLDER: &str = "member.moving";
 
-/// Moves the files if the upgrade of the node's cluster is finished. Until then the node may go back to version 0.2.0.
-/// Returns whether they have moved.
-pub(super) fn if_due(dir: &Path) -> Result<bool> {
-    // A cluster of version 0.2.0 gets its founding id once all members run a later version.
-    let stored = founding::stored(dir).with_context(|| format!("cannot read in {}", dir.display()))?;
-    if stored.id().is_none() {
-        tracing::info!("the data move into the folder `{FOLDER}` at the first start after all members are upgraded");
-        return Ok(false);
-    }
+/// Moves the files, unless they cannot be moved. Returns whether they have moved.
+pub(super) fn into_folder(dir: &Path) -> Result<bool> {
     ensure!(!stopped::is_running(dir), "{} is in use by another process", dir.display());
     // The node can run as before, also on a disk that is too full for a new folder.
     if let Err(error) = make_folder(dir) {

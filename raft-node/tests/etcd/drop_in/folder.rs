@@ -156,18 +156,11 @@ async fn a_directory_with_our_data_and_those_of_etcd_is_refused_unchanged() {
 }
 
 #[tokio::test]
-async fn a_flat_directory_stays_until_its_cluster_is_upgraded_and_its_node_is_stopped() {
-    let (folder, [member, other]) = (Folder::new(), members());
+async fn a_flat_directory_moves_at_its_first_start_unless_it_has_links() {
+    let (folder, [member]) = (Folder::new(), members());
     let dir = member.dir(&folder);
     stopped_member(&folder, &member).await;
     flatten(&dir).unwrap();
-    // Version 0.2.0 has no such file.
-    fs::remove_file(dir.join("founding")).unwrap();
-    let running = member.serve(&folder, "").await;
-    eventually("it has its founding id", async || dir.join("founding").exists().then_some(())).await;
-    other.refuses(&folder, "--data-dir m1", "in use by another process").await;
-    terminate(running).await;
-    assert!(dir.join("member").is_file());
 
     // A link that is moved would lead nowhere.
     fs::rename(dir.join("log"), folder.path("fast")).and_then(|()| symlink("../fast", dir.join("log"))).unwrap();
@@ -176,6 +169,8 @@ async fn a_flat_directory_stays_until_its_cluster_is_upgraded_and_its_node_is_st
     terminate(running).await;
     assert!(dir.join("member").is_file());
 
+    // Version 0.2.0 has no such file.
+    fs::remove_file(dir.join("founding")).unwrap();
     fs::remove_file(dir.join("log")).and_then(|()| fs::rename(folder.path("fast"), dir.join("log"))).unwrap();
     let _running = member.serve(&folder, "").await;
     assert!(member.has("kept").await && dir.join("member/log").is_dir());
