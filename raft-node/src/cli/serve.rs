@@ -19,7 +19,7 @@ use tracing_subscriber::util::SubscriberInitExt as _;
 use super::etcd_log::WithEtcdFields;
 use super::settings::Settings;
 use super::{Done, ServeArgs, limits, offline, output, parent};
-use crate::daemon::{self, End, new_cluster, signals};
+use crate::daemon::{self, End, new_cluster, signals, writable};
 
 /// The variable that a process sets when it starts itself again.
 const RESTARTED: &str = "RAFT_REPAIR_RESTART";
@@ -82,9 +82,7 @@ fn report(config: &NodeConfig) -> Result<Done> {
         output::hint(&format!("warning: {warning}"));
     }
     let dir = data_dir.display();
-    if data_dir.ancestors().find(|path| path.exists()).is_some_and(|path| !path.is_dir()) {
-        bail!("the data directory cannot be {dir}: a file is in the way");
-    }
+    writable::check(data_dir, &[])?;
     let start = if new_cluster::has_log(config) && !data_dir.join(NEW_CLUSTER).exists() {
         "go on with the data that it has".to_owned()
     } else if config.join {

@@ -9,6 +9,7 @@ pub(crate) mod layout;
 pub(crate) mod member_names;
 pub(crate) mod signals;
 mod systemd;
+pub(crate) mod writable;
 
 pub(crate) mod new_cluster;
 mod schemes;

@@ -6,12 +6,12 @@ use anyhow::{Context as _, Result, anyhow, ensure};
 use raft_node::config::NodeConfig;
 use raft_node::config::drop_in::DropIn;
 use raft_node_cluster::monitoring::text::size;
-use raft_node_etcd::files::{Database, Directory, Error, FOLDER, Inspection, WAL};
+use raft_node_etcd::files::{Database, Directory, Error, FOLDER, Inspection, SNAP, WAL};
 
 use super::data_dir::{self, DataDir};
 use super::{convert, refusal};
 use crate::daemon::certificates::Certificates;
-use crate::daemon::{layout, services};
+use crate::daemon::{layout, services, writable};
 
 /// What a dry run has found.
 #[derive(Debug, Default)]
@@ -68,6 +68,7 @@ impl Report {
         self.warnings.extend(warnings.unwrap_or_default());
 
         let dir = &config.data_dir;
+        self.take(writable::check(&data_dir::files_in(dir), &[SNAP, WAL]));
         let has_peers = if convert::is_interrupted(dir) {
             self.notes.push(format!("A start would first finish or undo the conversion in {}.", dir.display()));
             false
@@ -98,10 +99,6 @@ impl Report {
 
     /// Returns whether the member would have peers.
     fn check_first_start(&mut self, dir: &Path, drop_in: &DropIn, has_snapshot: bool) -> bool {
-        let is_file = dir.ancestors().find(|path| path.exists()).is_some_and(|path| !path.is_dir());
-        if is_file {
-            self.refusals.push(anyhow!("the data directory cannot be {}: a file is in the way", dir.display()));
-        }
         let Some(others) = self.take(drop_in.initial_peers.as_ref().map_err(|why| anyhow!("{why}"))) else {
             return false;
         };

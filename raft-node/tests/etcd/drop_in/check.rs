@@ -1,6 +1,7 @@
 //! `raft-node etcd --check`, beside a real etcd.
 
-use std::fs;
+use std::fs::{self, Permissions};
+use std::os::unix::fs::PermissionsExt as _;
 
 use super::files::tree;
 use super::{initial, members, terminate};
@@ -90,4 +91,33 @@ fn a_check_warns_of_the_dates_of_the_peers_certificate() {
     );
     let said = folder.run(&format!("etcd --check {}", flags.replace(&member.url(), &url))).1;
     assert!(said.matches("expires soon").count() == 2 && said.contains("the authority of"), "{said}");
+}
+
+#[tokio::test]
+async fn a_check_fails_where_a_start_could_not_write() {
+    let (folder, [member]) = (Folder::new(), members());
+    folder.says("init --cluster prod --node 1=localhost:1 --out out", 0, "");
+    let checks =
+        [format!("etcd --check {}", member.flags("")), "serve --check --config out/node-1/node.toml".to_owned()];
+    // In a namespace of its own, even root has only the rights that the modes give.
+    let code = |line: &str| {
+        let mut command = xtask_cluster::leashed("unshare");
+        command.arg("--map-user=1").arg(crate::cluster::program()).args(line.split_whitespace());
+        command.current_dir(folder.path("")).output().unwrap().status.code()
+    };
+    let passes_only_if_writable = |line: &str, path: &str| {
+        let before = fs::metadata(folder.path(path)).unwrap().permissions();
+        assert_eq!(code(line), Some(0), "{path}");
+        fs::set_permissions(folder.path(path), Permissions::from_mode(0o500)).unwrap();
+        let refused = code(line);
+        fs::set_permissions(folder.path(path), before).unwrap();
+        assert_eq!(refused, Some(1), "{path}");
+    };
+    fs::create_dir(member.dir(&folder)).unwrap();
+    passes_only_if_writable(&checks[0], "m1");
+    passes_only_if_writable(&checks[1], "out/node-1");
+    terminate(member.serve(&folder, "").await).await;
+    for path in ["m1/member", "m1/member/log", "m1/member/kv/LOCK"] {
+        passes_only_if_writable(&checks[0], path);
+    }
 }
