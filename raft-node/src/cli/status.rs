@@ -10,7 +10,7 @@ use raft_core::NodeId;
 use raft_node::Stage;
 use raft_node::client::Error;
 use raft_node::client::protocol::{NodeStatus, SnapshotTransfer};
-use raft_node_cluster::monitoring::separate_leaders;
+use raft_node_cluster::monitoring::split_brain;
 use raft_node_cluster::monitoring::text::{lacks, size};
 use raft_node_cluster::status::{STORE_BYTES, STORE_KEYS};
 use serde_json::{Value, json};
@@ -37,9 +37,9 @@ pub(super) fn run(args: &StatusArgs) -> Result<Done> {
             let table = if *timings { timings_table(&answers) } else { as_table(&answers) };
             output::text(table.trim_end())?;
         }
-        if let Some([one, other]) = separate_leaders(&answers) {
+        if let Some([one, other]) = split_brain(&answers) {
             bail!(
-                "the nodes are separate clusters, whose data differ: node {one} leads one, and node {other} another. Keep one \
+                "the nodes are separate clusters, whose data differ: node {one} is in one, and node {other} in another. Keep one \
                  of them; stop the nodes of the others, move their data directories aside, and add them to it with --join"
             );
         }

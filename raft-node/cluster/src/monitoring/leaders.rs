@@ -3,16 +3,28 @@
 use std::collections::BTreeMap;
 
 use raft_core::NodeId;
-use raft_node_api::protocol::{Member, NodeStatus};
+use raft_node_api::protocol::{FOUNDING_ID, Member, NodeStatus};
 use raft_node_client::Error;
 
 type Answers = BTreeMap<NodeId, Result<NodeStatus, Error>>;
 
-/// Two leaders that cannot belong to one cluster, if there are any.
+/// Two nodes that cannot belong to one cluster, if there are any.
+pub fn split_brain(answers: &Answers) -> Option<[NodeId; 2]> {
+    separate_leaders(answers).or_else(|| separate_foundings(answers))
+}
+
+/// Two nodes with different founding ids. Neither need have a leader.
+fn separate_foundings(answers: &Answers) -> Option<[NodeId; 2]> {
+    let mut bound = answers.values().flatten().filter_map(|it| Some((it.node, it.metrics.get(FOUNDING_ID)?)));
+    let (first, id) = bound.next()?;
+    bound.find(|(_, other)| *other != id).map(|(other, _)| [first, other])
+}
+
+/// Two leaders that cannot belong to one cluster, although they may have no founding ids.
 ///
 /// A leader that has been deposed and does not know yet has an older term than its successor, has members in common
 /// with it, and is not followed by a majority.
-pub fn separate_leaders(answers: &Answers) -> Option<[NodeId; 2]> {
+fn separate_leaders(answers: &Answers) -> Option<[NodeId; 2]> {
     let leaders: Vec<_> = answers.values().flatten().filter(|status| status.is_leader()).collect();
     let has_majority = |leader: &NodeStatus| {
         let voters: Vec<_> = leader.members.iter().filter(|(_, member)| !member.is_learner()).collect();
@@ -37,6 +49,19 @@ pub fn separate_leaders(answers: &Answers) -> Option<[NodeId; 2]> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn nodes_with_different_founding_ids_are_separate_clusters_also_without_leaders() {
+        let of = |ids: [Option<u64>; 3]| {
+            let status = |(node, id): (NodeId, Option<u64>)| {
+                let metrics = id.map(|id| (FOUNDING_ID.to_owned(), id)).into_iter().collect();
+                (node, Ok(NodeStatus { node, metrics, ..NodeStatus::default() }))
+            };
+            split_brain(&(1..).map(NodeId).zip(ids).map(status).collect())
+        };
+        assert_eq!(of([Some(7), None, Some(7)]), None, "a node waits to be added");
+        assert_eq!(of([Some(7), Some(7), Some(8)]), Some([NodeId(1), NodeId(3)]));
+    }
 
     #[test]
     fn separate_clusters_are_told_from_a_leader_that_does_not_know_its_successor_yet() {

@@ -36,7 +36,7 @@ pub use exporter::{DurationHistogram, Exporter, HealthDocument, metrics, serve};
 pub use exposition::Exposition;
 pub use findings::{Findings, Node};
 pub use health::{Cause, Health, Unhealthy};
-pub use leaders::separate_leaders;
+pub use leaders::split_brain;
 pub use monitor::Monitor;
 pub use shards::{Overview, Shards};
 pub use status::with_findings;

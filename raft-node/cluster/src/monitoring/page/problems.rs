@@ -10,7 +10,7 @@ use raft_node_runtime::Advice;
 
 use super::survey::Survey;
 use super::words::{self, counter};
-use crate::monitoring::leaders::separate_leaders;
+use crate::monitoring::leaders::split_brain;
 use crate::monitoring::shards::{LOCAL_TROUBLES, sentence};
 use crate::monitoring::text::{lacks, size};
 use crate::status::agreed_time_offset;
@@ -82,10 +82,10 @@ pub(super) fn find(survey: &Survey, now: u64) -> Vec<Problem> {
 }
 
 fn separate(survey: &Survey) -> Option<Problem> {
-    let [one, other] = separate_leaders(&survey.statuses().map(|it| (it.node, Ok(it.clone()))).collect())?;
+    let [one, other] = split_brain(&survey.statuses().map(|it| (it.node, Ok(it.clone()))).collect())?;
     Some(Problem::critical(
         None,
-        format!("Nodes {one} and {other} lead separate clusters, whose data differ."),
+        format!("Nodes {one} and {other} belong to separate clusters, whose data differ."),
         "Keep one of them. Stop the nodes of the other, move their data directories aside, and add them as new members.",
     ))
 }

@@ -134,7 +134,7 @@ fn a_leader_that_has_stepped_down_is_none_and_two_in_a_term_are_separate_cluster
     let mut survey = healthy();
     let second = node(&mut survey, 3);
     (second.role, second.leader) = ("leader".into(), Some(NodeId(3)));
-    assert_eq!(only_problem(&survey, "Nodes 2 and 3 lead separate clusters"), Severity::Critical);
+    assert_eq!(only_problem(&survey, "Nodes 2 and 3 belong to separate clusters"), Severity::Critical);
     let mut survey = healthy();
     let former = node(&mut survey, 2);
     (former.role, former.leader) = ("follower".into(), None);
