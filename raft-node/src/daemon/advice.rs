@@ -6,6 +6,8 @@ use raft_core::NodeId;
 use raft_node::config::NodeConfig;
 use raft_node_runtime::Advice;
 
+use super::member_names;
+
 /// For a node that `raft-node serve` has started.
 const NATIVE: &dyn Advice = &Native;
 /// For a node that is started in place of etcd.
@@ -81,7 +83,7 @@ struct AsEtcd;
 
 impl Advice for AsEtcd {
     fn name(&self, id: NodeId) -> String {
-        format!("member {:x}", id.0)
+        format!("member {}", member_names::called(id))
     }
 
     fn add_member(&self, _id: &dyn Display) -> String {

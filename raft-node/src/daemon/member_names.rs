@@ -25,6 +25,14 @@ pub(super) fn note_all(membership: &Membership) {
     }
 }
 
+/// `NAME (HEX)`, or `HEX` if the member's name is not known.
+pub(super) fn called(id: NodeId) -> String {
+    match NAMES.lock().get(&id).filter(|name| MemberInfo::check_name(name).is_ok()) {
+        Some(name) => format!("{name} ({:x})", id.0),
+        None => format!("{:x}", id.0),
+    }
+}
+
 /// A line of the log, as it is to be written.
 pub(crate) fn rewrite(line: &str) -> String {
     in_etcds_words(line, &NAMES.lock())

@@ -2,17 +2,17 @@
 //! nothing of the command line.
 
 // Each module imports only those above it.
-mod advice;
 mod checks;
 mod errors;
 pub(crate) mod layout;
 pub(crate) mod member_names;
 pub(crate) mod signals;
 mod systemd;
-pub(crate) mod writable;
 
+mod advice;
 pub(crate) mod new_cluster;
 mod schemes;
+pub(crate) mod writable;
 
 mod certificates;
 

@@ -232,7 +232,7 @@ async fn a_member_without_an_entry_takes_corrected_flags_and_keeps_its_log_if_th
 
     let all = initial(&[&one, &two, &three]);
     let [first, _two] = [&one, &two].map(|member| member.start(&folder, &all));
-    first.prints(&format!("It waits for m3 ({}) at {}", three.id(), three.peer)).await;
+    first.prints(&format!("It waits for member m3 ({}) at {}", three.id(), three.peer)).await;
     // Member 2 has met its log by now. Some start scripts say `existing` once there is a data directory.
     drop(first);
     let _running = [one.start(&folder, &joining(&[&one, &two, &three])), three.start(&folder, &all)];
