@@ -99,14 +99,7 @@ impl Term {
     /// Then other servers may not have heard of it, and take themselves for members. So a server must only be in touch
     /// with those that its log names, whatever the log lacks.
     pub fn is_after_recovery(self) -> bool {
-        self.recoveries() > 0
-    }
-
-    /// A number that grows each time the cluster [goes on from one server](crate::Raft::recover_alone).
-    ///
-    /// The log of a server whose term has a lower number than the cluster's is no part of the cluster's log.
-    pub fn recoveries(self) -> u64 {
-        self.0 / LEAP
+        self.0 >= LEAP
     }
 }
 

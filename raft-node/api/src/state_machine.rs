@@ -141,6 +141,9 @@ pub trait StateMachine: Send + 'static {
 
     /// Replaces the whole state by the one that a [`Cut`] has written.
     ///
+    /// Take the applied index from `meta`, and not from the data: after a disaster recovery or the restore of a backup,
+    /// `meta` has a far higher index, so that no index is used twice.
+    ///
     /// A machine with durable state does that atomically, together with [`applied`](Self::applied) (the index of
     /// `meta.last`) and [`restored`](Self::restored) (`meta`): a crash leaves the old or the new state, and once this
     /// returns, the new one. `data` has been verified to be what was written. If the group or the node is stopped

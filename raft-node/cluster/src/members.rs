@@ -78,7 +78,7 @@ pub fn judge(found: &NodeStatus, known: Known) -> Result<Verdict, Obstacle> {
         Err(Obstacle::WithoutTime)
     } else if has_the_identity && !has_other_founding && (found.identity != 0 || takes_part(found, known)) {
         Ok(Verdict::Member)
-    } else if found.last_index > 0 && Term(found.term).recoveries() < known.term.recoveries() {
+    } else if has_log_from_before_recovery(found, known) {
         Err(Obstacle::OldLog)
     } else if found.identity == 0 && (has_the_identity || found.members.contains_key(&found.node)) {
         Err(Obstacle::NotJoining)
@@ -89,6 +89,13 @@ pub fn judge(found: &NodeStatus, known: Known) -> Result<Verdict, Obstacle> {
     } else {
         Ok(Verdict::New)
     }
+}
+
+/// A recovery or a restore gives the cluster a new founding id, and a term above all earlier ones. A lower term alone
+/// says nothing: a member that was removed afterwards has missed the later elections.
+fn has_log_from_before_recovery(found: &NodeStatus, known: Known) -> bool {
+    let has_same_founding = known.founding_id.is_some() && founding_id(found) == known.founding_id;
+    found.last_index > 0 && known.term.is_after_recovery() && Term(found.term) < known.term && !has_same_founding
 }
 
 /// All initial voters have the identity 0. So one that has lost its disk shows only by its empty log, or by a leader
@@ -172,5 +179,23 @@ mod tests {
         assert_eq!(judge(&removed, known(None)), Ok(Verdict::New), "it has nothing but our log");
         let recovered = Known { term: Term(1_000_000_007), ..known(None) };
         assert_eq!(judge(&removed, recovered), Err(Obstacle::OldLog));
+    }
+
+    #[test]
+    fn a_log_from_before_a_recovery_is_refused_however_little_the_term_has_risen() {
+        let term = 1_063_999_999_000;
+        let cluster = Known { term: Term(term + 2_000), ..known(None) };
+        for (its_term, founding, expected) in [
+            (term, Some(5), Ok(Verdict::New)),
+            (term + 1_500, Some(5), Ok(Verdict::New)),
+            (term + 1_500, Some(4), Err(Obstacle::OldLog)),
+            (term + 1_500, None, Err(Obstacle::OldLog)),
+            (3, None, Err(Obstacle::OldLog)),
+            (term + 3_000, Some(6), Err(Obstacle::OtherFounding)),
+        ] {
+            let metrics = founding.map(|id| (FOUNDING_ID.to_owned(), id)).into_iter().collect();
+            let found = NodeStatus { term: its_term, last_index: 5, metrics, ..node(7, &[1]) };
+            assert_eq!(judge(&found, cluster), expected, "{its_term}, {founding:?}");
+        }
     }
 }

@@ -414,7 +414,7 @@ impl<A: Replicated> ReplicaBuilder<A> {
     /// As there.
     pub fn survivor(self) -> Result<Survivor, StartError> {
         let forget_repair = self.forget_repair()?;
-        Ok(self.into_node()?.0.survivor_with_raised_index()?.prepared_by(forget_repair))
+        Ok(self.into_node()?.0.survivor()?.prepared_by(forget_repair))
     }
 
     /// What gives up a repair that was under way. The next start would set the files aside that the cluster begins from.

@@ -12,7 +12,7 @@ use crate::client::{put, watch_all};
 use crate::cluster::{Nodes, STEADY, eventually, program};
 
 const BY: i64 = 5_000_000_000;
-/// The least step of the default.
+/// The default raises a revision that was never raised by more than this.
 const STEP: i64 = 1_000_000_000;
 
 /// Writes two keys, one of them with a lease. Returns the revision.
@@ -104,18 +104,18 @@ fn copy(nodes: &Nodes, from: &str, to: &str) {
 }
 
 #[tokio::test]
-async fn each_restore_of_one_backup_begins_above_all_earlier_revisions() {
+async fn each_restore_of_any_backup_begins_above_all_earlier_revisions() {
     for (has_history, format) in [(true, "native"), (true, "etcd"), (false, "native")] {
         let mut nodes = if has_history { Nodes::start(1).await } else { Nodes::new(1) };
         let mut seen = write(&mut nodes, has_history);
+        let unraised = seen;
         // The second backup is of a restored cluster.
-        for file in ["first", "second"] {
-            back_up(&nodes, &format!("--format {format} {file}"));
-            let saved = seen;
-            for _ in 0..2 {
+        for (new, restored) in [("first", &["first", "first"][..]), ("second", &["second", "first", "second"])] {
+            back_up(&nodes, &format!("--format {format} {new}"));
+            for file in restored {
                 restore(&mut nodes, file);
                 let revision = write(&mut nodes, has_history);
-                assert!(revision > seen && revision > saved + STEP, "{format}, {file}: {revision} after {seen}");
+                assert!(revision > seen && revision > unraised + STEP, "{format}, {file}: {revision} after {seen}");
                 seen = revision;
             }
         }

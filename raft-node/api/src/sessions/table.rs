@@ -153,9 +153,9 @@ pub enum Refused {
 
 /// Maps a log position to a number that grows with the position and is never used twice.
 ///
-/// It is the index, until the cluster begins again from one surviving node. After that, new entries may have
-/// the same indices as entries that were lost with the other nodes, and clients may still know sessions that were named
-/// after those. But the new beginning has raised the term by a large step, so its upper bits tell them apart.
+/// It is the index, until the cluster is restored or recovered. Clients may still know sessions that were named after
+/// entries which were lost then. So a restore or a recovery raises the index above those, or else raises the term by a
+/// large step, and then its upper bits tell them apart.
 fn place(at: LogId) -> u64 {
     /// Number of the term's lower bits that do not count: ordinary elections do not use them up, and the step at a new
     /// beginning is larger.

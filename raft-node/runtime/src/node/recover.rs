@@ -1,6 +1,6 @@
 //! Beginning again from one node when a majority of the others is lost for good: what is on its disk, and the write that makes it the only voter.
 
-mod raised;
+pub(super) mod raised;
 
 use std::io;
 use std::path::PathBuf;
@@ -10,8 +10,8 @@ use std::time::SystemTime;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use raft_core::{
-    Entries, EntryKind, GroupId, Instant, LogId, LogIndex, Membership, Raft as Core, Segment, SnapshotMeta, Status,
-    Term, Write, WriteSeq,
+    Entries, EntryKind, GroupId, HardState, Instant, LogId, LogIndex, Membership, Raft as Core, Segment, SnapshotMeta,
+    Status, Term, Write, WriteSeq,
 };
 use raft_net::founding::{FoundingId, Stated};
 use raft_node_api::{MemberInfo, StateMachine};
@@ -35,7 +35,15 @@ use crate::workers::{data_dir, digest_file};
 /// Bytes of the log that are read at a time.
 const PIECE: usize = 1 << 20;
 
-/// A stopped node that can go on alone. Its data directory is locked meanwhile. Made by [`Builder::survivor`].
+/// Why a node is made the only voter.
+#[derive(Clone, Copy)]
+pub(super) enum Occasion<'a> {
+    Recovery(IfGap),
+    /// The state machine has just been restored as of this entry, whose numbers are raised already.
+    Restore(&'a SnapshotMeta),
+}
+
+/// A stopped node that can go on alone. Its data directory is locked, and its state machine is kept, meanwhile. Made by [`Builder::survivor`].
 #[derive(Debug)]
 pub struct Survivor {
     storage: Store,
@@ -54,7 +62,8 @@ pub struct Survivor {
     finish: Option<Finish>,
 }
 
-/// See [`Survivor::finished_by`]. The lock only makes the survivor `Sync`.
+/// What [`Survivor::recover`] does with the state machine after its write. The node does not start until that has
+/// succeeded. The lock only makes the survivor `Sync`.
 struct Finish(Mutex<Box<FinishFn>>);
 
 type FinishFn = dyn FnOnce(Alone) -> Result<(), StartError> + Send;
@@ -109,13 +118,7 @@ impl Survivor {
         self
     }
 
-    /// Has [`recover`](Self::recover) call `finish` after its write. The node does not start until `finish` has succeeded.
-    fn finished_by(mut self, finish: impl FnOnce(Alone) -> Result<(), StartError> + Send + 'static) -> Self {
-        self.finish = Some(Finish(Mutex::new(Box::new(finish))));
-        self
-    }
-
-    /// Makes this node the only voter, in one durable write. This cannot be undone.
+    /// Makes this node the only voter. This cannot be undone.
     ///
     /// First the builder's peers and the members are asked, with its certificate and network settings, unless the
     /// recovery is [forced](Builder::force). That blocks the calling thread: for 2 s if a node does not answer, and up to
@@ -123,7 +126,11 @@ impl Survivor {
     /// one that refuses the handshake does not.
     ///
     /// When the node is started the next time, it leads, and its whole log counts as committed. Then others can be
-    /// added. Its term comes from the clock, and is above the terms of the others and of earlier recoveries.
+    /// added. Its term and its index come from the clock, and are above those of the others and of earlier recoveries.
+    ///
+    /// To raise the index, the state machine is given the whole log, and is then restored from a snapshot of itself. So
+    /// the index stays, with a warning, if the machine has no snapshots, or takes its index from their data and not from
+    /// the `meta` of [`restore`](StateMachine::restore).
     ///
     /// **What only the others had is lost**, acknowledged or not: see [`raft_core::Raft::recover_alone`]. The node gets a
     /// new founding id, so it takes nothing from the others any more. Those that find it at a member's address end with
@@ -132,8 +139,9 @@ impl Survivor {
     /// # Errors
     /// [`StartError::Conflict`] if the cluster has a leader, another member has been recovered, a node's log is
     /// more up to date than this one's, or a node cannot be asked: nothing was changed.
-    /// After [`StartError::Storage`] it is not known whether the write has
-    /// taken effect: make another [`Survivor`], and look. After [`StartError::RecoveryFailed`] repeat the recovery.
+    /// After [`StartError::Storage`] it is not known whether the write has taken effect: make another [`Survivor`], and
+    /// look. After [`StartError::RecoveryFailed`] or a crash, a start fails with [`StartError::RecoveryUnfinished`] until
+    /// the recovery has been repeated.
     pub fn recover(mut self) -> Result<(), StartError> {
         if let Some(surveyor) = &self.surveyor {
             surveyor.check_recovery(&self.status, self.founding.id)?;
@@ -145,7 +153,7 @@ impl Survivor {
         let dir = self.data_dir.clone();
         let unwritable = |error| StartError::data_dir(&dir, error);
         recovery_mark::mark(&dir).map_err(unwritable)?;
-        let finished = finish.into_inner()(self.recover_with(&[])?);
+        let finished = finish.into_inner()(self.recover_with(&[], Raise::as_of_now())?);
         let unmarked = finished.and_then(|()| recovery_mark::unmark(&dir).map_err(unwritable));
         unmarked.map_err(|cause| StartError::RecoveryFailed(Box::new(cause)))
     }
@@ -158,12 +166,14 @@ impl Survivor {
         blocking(|| self.recover()).await
     }
 
-    /// The write of [`recover`](Self::recover), which also appends `commands` to the log. The caller asks the other nodes.
+    /// The write of [`recover`](Self::recover), which also appends `commands` to the log. The caller asks the other nodes,
+    /// and is about to `raise` the index.
     ///
     /// # Errors
     /// It is not known whether the write has taken effect.
     #[doc(hidden)]
-    pub fn recover_with(mut self, commands: &[Bytes]) -> Result<Alone, StorageError> {
+    pub fn recover_with(mut self, commands: &[Bytes], raise: Raise) -> Result<Alone, StorageError> {
+        self.write.hard_state = self.leapt_term(raise).or(self.write.hard_state);
         let entries = &mut self.write.entries;
         if let Some((index, term)) = entries.last_index().zip(entries.last_term()).filter(|_| !commands.is_empty()) {
             let appended = Segment::pack(index.next(), term, EntryKind::Command, commands)
@@ -179,6 +189,13 @@ impl Survivor {
         };
         self.write()?;
         Ok(Alone { survivor: self, end: SnapshotMeta { last: LogId::new(term, index), membership } })
+    }
+
+    /// The state with the [least term](Raise::least_term) for new entries, if the recovery's own term is lower.
+    fn leapt_term(&self, raise: Raise) -> Option<HardState> {
+        let current_term = raise.least_term(self.status.current_term);
+        let is_lower = self.write.hard_state.is_some_and(|written| written.current_term < current_term);
+        is_lower.then_some(HardState { current_term, voted_for: None })
     }
 
     /// The entries that the state machine has not applied.
@@ -235,10 +252,6 @@ impl Alone {
         std::iter::from_fn(move || self.survivor.read(&mut applied, self.end.last.index))
     }
 
-    fn snapshots(&self) -> Option<&Directory> {
-        self.survivor.snapshots.as_deref()
-    }
-
     /// The end of the log, with a raised index.
     ///
     /// # Errors
@@ -255,9 +268,19 @@ impl Alone {
     ///
     /// # Errors
     /// Those of the disk. The next start makes up for the write.
-    pub fn skip_to(mut self, start: SnapshotMeta) -> Result<(), StorageError> {
-        let (seq, entries) = (WriteSeq(self.survivor.write.seq.0 + 1), Entries::new());
-        let write = Write { seq, hard_state: None, log_start: Some(start), truncate_from: None, entries };
+    pub fn skip_to(self, start: SnapshotMeta) -> Result<(), StorageError> {
+        self.write(None, Some(start))
+    }
+
+    /// For when the index turns out to stay.
+    fn leap_term(self) -> Result<(), StorageError> {
+        let Some(hard_state) = self.survivor.leapt_term(Raise::Keep) else { return Ok(()) };
+        self.write(Some(hard_state), None)
+    }
+
+    fn write(mut self, hard_state: Option<HardState>, log_start: Option<SnapshotMeta>) -> Result<(), StorageError> {
+        let seq = WriteSeq(self.survivor.write.seq.0 + 1);
+        let write = Write { seq, hard_state, log_start, truncate_from: None, entries: Entries::new() };
         self.survivor.storage.write(&[(GroupId::FIRST, write)])
     }
 }
@@ -280,7 +303,9 @@ impl<M: StateMachine> Builder<M> {
     /// [`StartError::Snapshot`] if a snapshot with entries that the node lacks cannot be read to its end: mend that, or
     /// move it away to do without it.
     pub fn survivor(self) -> Result<Survivor, StartError> {
-        self.survivor_in(Beginning::now(false), IfGap::Refuse, |term| raise::term(term, SystemTime::now()))
+        let (survivor, machine) = self.survivor_in(Occasion::Recovery(IfGap::Refuse))?;
+        let finish = Finish(Mutex::new(Box::new(move |alone| raised::raise_index(alone, machine))));
+        Ok(Survivor { finish: Some(finish), ..survivor })
     }
 
     /// Like [`survivor`](Self::survivor), on a thread for blocking work.
@@ -291,30 +316,15 @@ impl<M: StateMachine> Builder<M> {
         blocking(|| self.survivor()).await
     }
 
-    /// Like [`survivor`](Self::survivor), and the log may begin later than the state machine ends. The caller must then use
-    /// [`Survivor::recover_with`], and make the machine skip the log.
+    /// Like [`survivor`](Self::survivor), and the log may begin later than the state machine ends. The machine is dropped.
+    /// The caller must use [`Survivor::recover_with`], make the machine skip the log, and raise the index.
     #[doc(hidden)]
     pub fn survivor_despite_gap(self) -> Result<Survivor, StartError> {
-        self.survivor_in(Beginning::now(false), IfGap::Skip, |term| raise::term(term, SystemTime::now()))
+        Ok(self.survivor_in(Occasion::Recovery(IfGap::Skip))?.0)
     }
 
-    /// A survivor whose cluster has this `beginning`, and whose recovery is in the term that `next_term` makes of its present term.
-    pub(super) fn survivor_in(
-        self,
-        beginning: Beginning,
-        if_gap: IfGap,
-        next_term: impl FnOnce(Term) -> Term,
-    ) -> Result<Survivor, StartError> {
-        Ok(self.survivor_and_machine(beginning, if_gap, next_term)?.0)
-    }
-
-    /// Like [`survivor_in`](Self::survivor_in), and returns the state machine instead of dropping it.
-    fn survivor_and_machine(
-        mut self,
-        beginning: Beginning,
-        if_gap: IfGap,
-        next_term: impl FnOnce(Term) -> Term,
-    ) -> Result<(Survivor, M), StartError> {
+    /// A survivor whose recovery is only its write, and the state machine.
+    pub(super) fn survivor_in(mut self, occasion: Occasion<'_>) -> Result<(Survivor, M), StartError> {
         let mut config = self.config()?;
         let surveyor = self.surveyor()?;
         let Builder { mut machine, start, .. } = self;
@@ -328,6 +338,10 @@ impl<M: StateMachine> Builder<M> {
         let directory = open::open_directory(Some(&data_dir), GroupId::FIRST, Arc::default())?;
         let restored =
             open::restore(&mut machine, &log, directory.as_deref(), Wanted::AllThereIs, &CallOff::default())?;
+        let (beginning, if_gap, restored) = match occasion {
+            Occasion::Recovery(if_gap) => (Beginning::now(false), if_gap, restored),
+            Occasion::Restore(meta) => (Beginning::RESTORE, IfGap::Refuse, Some(meta.clone())),
+        };
         let files = Files {
             log: &log,
             is_log_short: storage.is_short(),
@@ -352,7 +366,10 @@ impl<M: StateMachine> Builder<M> {
         founding.id = founding.id.or(log.id);
         let next = *founding.next.insert(FoundingId::random());
         let founder = if is_founder { member::identity_of(log.data_dir) } else { 0 };
-        let term = next_term(status.current_term);
+        let term = match occasion {
+            Occasion::Recovery(_) => raise::term(status.current_term, SystemTime::now()),
+            Occasion::Restore(_) => Term(status.current_term.0 + 1),
+        };
         let write =
             Core::recover_alone(config.clone(), recovered, term, member::recovered(&info, founder, next, beginning))?;
         let survivor = Survivor {

@@ -6,20 +6,20 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::SystemTime;
 
-use raft_core::{Entries, GroupId, HardState, LogId, LogIndex, Membership, SnapshotMeta, Term, Write, WriteSeq};
+use raft_core::{Entries, GroupId, HardState, LogId, LogIndex, Membership, SnapshotMeta, Write, WriteSeq};
 use raft_node_api::StateMachine;
 use raft_storage::{Identity, RecoveredLog, Storage, Store};
 
 use super::backup::{Backup, FIRST_ENTRY, newest};
 use super::builder::{Builder, blocking};
-use super::shortfall::IfGap;
+use super::recover::{Occasion, raised};
 use crate::base::error::{SnapshotFileError, StartError};
 use crate::base::pipe::pipe;
 use crate::base::raise::{self, Raise};
 use crate::event_loop::open;
 use crate::founding::record::Record;
-use crate::peers::beginning::Beginning;
 use crate::peers::member;
+use crate::snapshot::directory::Directory;
 use crate::snapshot::file::FileReader;
 use crate::workers::{data_dir, new_cluster};
 
@@ -35,6 +35,14 @@ fn load(
     let restored =
         pipe(state, |data| machine.restore(meta, data)).map_err(|error| StartError::Restore(error.into()))?;
     restored.map_err(|error| StartError::Restore(Box::new(error)))
+}
+
+/// Where the log of a cluster begins whose state has the entries up to `last`.
+///
+/// The state is stored with these numbers, because a node that is started after a crash within the restore leads with it.
+fn start_after(last: LogId, raise: Raise, membership: Membership) -> SnapshotMeta {
+    let term = raise::term(last.term, SystemTime::now()).max(raise.least_term(last.term));
+    SnapshotMeta { last: LogId::new(term, raise.index(last.index)), membership }
 }
 
 /// The members that the cluster had when this native backup was made.
@@ -60,14 +68,15 @@ impl<M: StateMachine> Builder<M> {
     /// find it at a member's address, the side that was serving first goes on, and the other side ends with
     /// [`Fatal::RecoveredElsewhere`](crate::Fatal::RecoveredElsewhere) or [`Fatal::OriginalGoesOn`](crate::Fatal::OriginalGoesOn).
     ///
-    /// Its term comes from the clock, and is above the terms of
-    /// the former cluster and of earlier restores. Its log goes on after the backup's last index.
+    /// Its term and its index come from the clock, and are above those of the former cluster and of earlier restores. Only
+    /// if the state machine takes its index from the data, and not from the `meta` of [`restore`](StateMachine::restore),
+    /// does the log continue after the backup's last index, with a warning.
     ///
     /// # Errors
     /// [`StartError::Conflict`] if a cluster has a leader, and has or had a member at this node's address. After that and
     /// [`StartError::NotEmpty`] no state was changed. After any other error move the data directory aside, and begin anew.
     pub fn restore(self, backup: &Path) -> Result<Backup, StartError> {
-        self.restore_with(backup, Raise::Keep, |data, out| io::copy(data, out).map(drop))
+        self.restore_with(backup, Raise::as_of_now(), |data, out| io::copy(data, out).map(drop))
     }
 
     /// Like [`restore`](Self::restore), on a thread for blocking work. The restore goes on if the future is dropped.
@@ -79,9 +88,8 @@ impl<M: StateMachine> Builder<M> {
         blocking(move || self.restore(&backup)).await
     }
 
-    /// Like [`restore`](Self::restore), with the state that `convert` makes of the backup's. It is called twice, and if
-    /// it fails the first time, nothing was changed. The log goes on after the index that `raise` gives, so the state must
-    /// not contain its own index.
+    /// Like [`restore`](Self::restore), with the state that `convert` makes of the backup's. It is called repeatedly, and if
+    /// it fails the first time, nothing was changed. The log goes on after the index that `raise` gives.
     ///
     /// # Errors
     /// Also those of `convert`.
@@ -102,13 +110,24 @@ impl<M: StateMachine> Builder<M> {
             surveyor.check_restore(&checked.header.meta.membership)?;
         }
         let (last, bytes) = (checked.header.meta.last, std::fs::metadata(backup).map_or(0, |file| file.len()));
-        let mut data = FileReader::open_backup(backup)?;
-        self.begin_alone(last, raise, |_, data_dir, meta| {
-            if let Some(directory) = open::open_directory(Some(data_dir), GroupId::FIRST, Arc::default())? {
-                directory.make(meta, |file| convert(&mut data, file))?;
-            }
-            Ok(())
-        })?;
+        let membership = self.prepare_alone()?;
+        let (_, data_dir) = self.owner()?;
+        let snapshots = Directory::open(&open::folder(&data_dir, GroupId::FIRST), GroupId::FIRST, Arc::default())?;
+        let store = |start: &SnapshotMeta| -> Result<PathBuf, SnapshotFileError> {
+            let mut data = FileReader::open_backup(backup)?;
+            Ok(snapshots.make(start.clone(), |file| convert(&mut data, file))?.path)
+        };
+        let mut start = start_after(last, raise, membership);
+        let snapshot = store(&start)?;
+        if !raised::takes_index(&mut self.machine, &start, &snapshot)? {
+            snapshots.discard(&snapshot);
+            start = start_after(last, Raise::Keep, start.membership);
+            let restored = raised::restore(&mut self.machine, &start, &store(&start)?)?;
+            restored.map_err(|error| StartError::Restore(Box::new(error)))?;
+            raised::warn_of_kept_index();
+        }
+        drop(snapshots);
+        self.begin_alone(&start)?;
         Ok(Backup { last, bytes })
     }
 
@@ -121,11 +140,13 @@ impl<M: StateMachine> Builder<M> {
     /// Also those of `state`.
     #[doc(hidden)]
     pub fn restore_state(
-        self,
+        mut self,
         raise: Raise,
         state: impl FnOnce(&mut dyn io::Write) -> io::Result<()> + Send,
     ) -> Result<LogId, StartError> {
-        self.begin_alone(FIRST_ENTRY, raise, |machine, _, meta| load(machine, &meta, state)).map(|()| FIRST_ENTRY)
+        let start = start_after(FIRST_ENTRY, raise, self.prepare_alone()?);
+        load(&mut self.machine, &start, state)?;
+        self.begin_alone(&start).map(|()| FIRST_ENTRY)
     }
 
     /// Prepares this node to found a cluster with its [peers](Self::peers), which begins with a `state` that comes from
@@ -172,14 +193,8 @@ impl<M: StateMachine> Builder<M> {
         Ok(storage)
     }
 
-    /// Makes this node the only voter of a cluster whose state has the entries up to `last`. `store` puts that state into
-    /// the state machine, or into a snapshot file in the data directory.
-    fn begin_alone(
-        mut self,
-        last: LogId,
-        raise: Raise,
-        store: impl FnOnce(&mut M, &Path, SnapshotMeta) -> Result<(), StartError>,
-    ) -> Result<(), StartError> {
+    /// Creates the log of a node that is to be the only voter, and returns that membership.
+    fn prepare_alone(&self) -> Result<Membership, StartError> {
         let (Identity { node, .. }, data_dir) = self.owner()?;
         let mut storage = self.open_unused_log()?;
         // No founders: the node is identified by its data directory, unlike the founders of the former cluster.
@@ -189,23 +204,28 @@ impl<M: StateMachine> Builder<M> {
         // A file that was left in the directory must not make the node say that it was recovered from that cluster.
         Record::default().write(&data_dir).map_err(|error| StartError::data_dir(&data_dir, error))?;
         // Nodes that join may be sent this snapshot, so it must not name members of the former cluster.
-        let membership = member::founders(&[node], &self.start.peers).with_identity(node, identity);
-        // The state has the raised numbers, because a node that is started after a crash in the next steps leads with it.
-        let last = LogId::new(raise::term(last.term, SystemTime::now()), raise.index(last.index));
-        store(&mut self.machine, &data_dir, SnapshotMeta { last, membership })?;
-        // The other nodes have been asked about the restore already.
-        let survivor = self.force(true).survivor_in(Beginning::RESTORE, IfGap::Refuse, |term| Term(term.0 + 1))?;
-        // A survivor does without a snapshot that is of no use.
-        if survivor.status().applied_index != last.index {
-            return Err(StartError::Restore("it takes no snapshots, or the copy of the backup is damaged".into()));
+        Ok(member::founders(&[node], &self.start.peers).with_identity(node, identity))
+    }
+
+    /// Makes this node the only voter, once its state machine has been restored as of `start`.
+    fn begin_alone(self, start: &SnapshotMeta) -> Result<(), StartError> {
+        if self.machine.applied() != start.last.index {
+            return Err(StartError::Restore("it has not taken over the state with its index".into()));
         }
+        // The other nodes have been asked about the restore already.
+        let (survivor, machine) = self.force(true).survivor_in(Occasion::Restore(start))?;
+        drop(machine);
         survivor.recover()
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use std::convert::Infallible;
+
+    use bytes::BytesMut;
     use raft_core::NodeId;
+    use raft_node_api::{Replies, RestoreError};
 
     use super::*;
     use crate::node::backup::tests::snapshot;
@@ -220,6 +240,37 @@ mod tests {
         let outcome = builder().restore(&snapshot(&from, b"state"));
         assert!(matches!(outcome, Err(StartError::Restore(_))), "{outcome:?}");
         assert!(!builder().survivor().unwrap().is_alone(), "it would serve an empty state");
+    }
+
+    /// Says that it has been restored, and stays empty.
+    struct Deaf;
+
+    impl StateMachine for Deaf {
+        type Error = Infallible;
+
+        fn applied(&self) -> LogIndex {
+            LogIndex::ZERO
+        }
+
+        fn apply(&mut self, _: &Entries, _: &mut Replies) -> Result<(), Infallible> {
+            Ok(())
+        }
+
+        fn restore(&mut self, _: &SnapshotMeta, _: &mut dyn io::Read) -> Result<(), RestoreError<Infallible>> {
+            Ok(())
+        }
+
+        fn query(&mut self, _: &[u8], _: &mut BytesMut) -> Result<(), Infallible> {
+            Ok(())
+        }
+    }
+
+    #[test]
+    fn a_backup_that_the_machine_has_ignored_is_no_success() {
+        let dir = tempfile::tempdir().unwrap();
+        let [from, to] = ["from", "to"].map(|name| dir.path().join(name));
+        let outcome = Raft::builder(Deaf).identity(NodeId(1), "test").data_dir(&to).restore(&snapshot(&from, b"state"));
+        assert!(matches!(outcome, Err(StartError::Restore(_))), "{outcome:?}");
     }
 
     /// A node that is started after a crash within the restore leads with what its snapshot says.

@@ -66,10 +66,12 @@ fn save(directory: &Directory, copy: &Path, stale: bool, target: &Target) -> Res
     storage.engine = Some(Engine::found_in(copy.join(layout::LOG)).with_context(no_data)?);
     Disk::of(copy)?.fit(&mut storage);
     let node = Raft::builder(open_store()?).identity(*id, cluster.clone()).data_dir(copy).peers(peers.clone());
-    let survivor = node.storage_options(storage).survivor().with_context(unreadable)?;
+    let survivor = node.storage_options(storage).survivor_despite_gap().with_context(unreadable)?;
 
     let status = survivor.status();
     ensure!(status.last_log.index > LogIndex::ZERO && !status.membership.voters().is_empty(), no_data());
+    let mut store = open_store()?;
+    ensure!(store.applied() == status.applied_index, "{}: the log begins later than the store ends", unreadable());
     let doubt = match survivor.shortfall() {
         Some(shortfall) => Some(shortfall.to_string()),
         None if survivor.is_alone() => None,
@@ -77,7 +79,6 @@ fn save(directory: &Directory, copy: &Path, stale: bool, target: &Target) -> Res
     };
     let caveat = doubt.map(|why| accept_old(*id, &why, stale)).transpose()?;
 
-    let mut store = open_store()?;
     let progress = Progress::new(target.json);
     for entries in survivor.unapplied() {
         progress.show("applying the log", Amount::Entries { done: store.applied().0, total: status.last_log.index.0 });
