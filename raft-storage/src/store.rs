@@ -132,6 +132,14 @@ impl Store {
         }
     }
 
+    /// The node that the directory belongs to, and for which it can be [opened](Self::open). Nothing is changed.
+    ///
+    /// # Errors
+    /// [`StorageError::NotALog`] if no store was created there, or the directory cannot be read.
+    pub fn owner(dir: impl AsRef<Path>) -> Result<Identity, StorageError> {
+        rocks::owner(&database_in(dir.as_ref()))
+    }
+
     /// Whether [`open_copy`](Self::open_copy) has found that the log lacks its end, and nothing was written since.
     pub fn is_short(&self) -> bool {
         either!(self, store => store.is_short())
@@ -297,6 +305,7 @@ mod tests {
             let name = engine.to_string();
             assert_eq!(open(&name, Some(engine)).unwrap(), engine);
             assert_eq!(open(&name, None).unwrap(), engine);
+            assert_eq!(Store::owner(dir.path().join(&name)).unwrap(), owner);
             let other = if engine == Engine::Journal { Engine::RocksDb } else { Engine::Journal };
             let error = open(&name, Some(other)).unwrap_err().to_string();
             assert!(error.contains(&format!("made with the engine `{engine}`")), "{error}");

@@ -294,8 +294,8 @@ impl Identity {
         seal(&identity_key(), value)
     }
 
-    /// Checks that the stored identity `value` is this one, and returns the directory's format and the incarnation.
-    pub(crate) fn verify(&self, value: &[u8], dir: &Path) -> Result<(u32, u128), StorageError> {
+    /// The stored identity `value`, with the directory's format and the incarnation.
+    pub(super) fn decode(value: &[u8], dir: &Path) -> Result<(Identity, u32, u128), StorageError> {
         let place = &format!("the identity of {}", dir.display());
         let mut fields = Fields { rest: unseal(&identity_key(), value, place)?, place };
         // Every format has its number here and a checksum at the end, so that an older version can recognise a newer
@@ -308,8 +308,14 @@ impl Identity {
         let incarnation = u128::from_be_bytes(fields.take()?);
         let cluster =
             std::str::from_utf8(fields.rest).map_err(|_| damaged(place, "the cluster's name is not UTF-8"))?;
+        Ok((Identity::new(cluster, node), format, incarnation))
+    }
+
+    /// Checks that the stored identity `value` is this one, and returns the directory's format and the incarnation.
+    pub(crate) fn verify(&self, value: &[u8], dir: &Path) -> Result<(u32, u128), StorageError> {
+        let (Identity { cluster, node }, format, incarnation) = Identity::decode(value, dir)?;
         if cluster != self.cluster {
-            let (expected, found) = (self.cluster.clone(), cluster.to_owned());
+            let (expected, found) = (self.cluster.clone(), cluster);
             return Err(StorageError::WrongCluster { dir: dir.to_owned(), expected, found });
         }
         if node != self.node {

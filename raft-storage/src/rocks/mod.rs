@@ -46,7 +46,7 @@ pub use framing::{FramingError, check_framing};
 pub use manifest::ingested_paths;
 use meta::Founders;
 pub use meta::Identity;
-pub(crate) use open::{create_dir, create_log_dir, has_database, room, sync_parent};
+pub(crate) use open::{create_dir, create_log_dir, has_database, owner, room, sync_parent};
 pub use options::Options;
 pub use peers::{Acquaintance, KnownPeers};
 use purge::Purger;

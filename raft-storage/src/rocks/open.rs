@@ -84,6 +84,19 @@ fn open_database(dir: &Path, options: &Options, catalog: &Arc<Catalog>) -> Resul
     DB::open_cf_descriptors(&options.database()?, dir, families).map_err(|error| open_error(dir, error))
 }
 
+/// The identity in the database in `dir`, which is only read.
+pub(crate) fn owner(dir: &Path) -> Result<Identity, StorageError> {
+    if !has_database(dir)? {
+        return Err(not_a_log(dir, "it has no file CURRENT"));
+    }
+    let db = DB::open_cf_for_read_only(&rocksdb::Options::default(), dir, [META], false)
+        .map_err(|error| open_error(dir, error))?;
+    let stored =
+        db.get_cf(column(&db, META)?, meta::identity_key()).map_err(|error| read_error("the identity", error))?;
+    let stored = stored.ok_or_else(|| not_a_log(dir, "it has no identity"))?;
+    Ok(Identity::decode(&stored, dir)?.0)
+}
+
 /// Whether RocksDB has created a database in `dir`.
 pub(crate) fn has_database(dir: &Path) -> Result<bool, StorageError> {
     let current = dir.join(CURRENT);
