@@ -13,8 +13,6 @@ use crate::{AGAIN, Client, Complaints, Error, Missing};
 impl Client {
     /// Asks `node` for a piece of a backup, for so long at most. The piece after the last is empty.
     ///
-    /// A node of a version before 0.4.0 closes the connection.
-    ///
     /// # Errors
     /// [`Error::BadRequest`] says why the node sends no backup. [`Error::Timeout`] if it cannot be reached, or has no
     /// leader that tells it which writes were acknowledged.

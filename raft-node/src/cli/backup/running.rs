@@ -3,14 +3,12 @@
 use std::cmp::Reverse;
 use std::io::{self, Read};
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
-use std::path::Path;
 use std::thread;
 use std::time::Duration;
 
-use anyhow::{Context as _, Result, anyhow, bail};
+use anyhow::{Context as _, Result, anyhow};
 use bytes::Bytes;
 use raft_core::NodeId;
-use raft_node::Consistency;
 use raft_node::client::protocol::{BackupPiece, NodeStatus};
 use raft_node::client::{self, Client, ClientConfig};
 use raft_node::config::NodeConfig;
@@ -26,8 +24,6 @@ use crate::cli::{ClientArgs, commands};
 const TIMEOUT: Duration = Duration::from_secs(5);
 /// How long it may take for each further piece.
 const PIECE_TIMEOUT: Duration = Duration::from_secs(30);
-/// How long a node that sends no backups may take to write a snapshot.
-const SNAPSHOT_TIMEOUT: Duration = Duration::from_hours(1);
 const NO_MEMBER: &str = "it is no member of the cluster";
 
 /// Fetches a backup from whichever node can send one.
@@ -46,18 +42,15 @@ pub(super) fn from_cluster(args: &ClientArgs, mut config: ClientConfig, stale: b
 
 /// Fetches a backup from the node on this machine, with the node's own certificate.
 pub(super) fn from_node(config: &NodeConfig, timeout: Option<Duration>, stale: bool, target: &Target) -> Result<Saved> {
-    let last_resort =
-        |failure| if stale { target.save_snapshot_after(failure, &config.data_dir) } else { Err(failure) };
     with_runtime(|runtime| {
         let (client, status) = match runtime.block_on(reach(config, timeout.unwrap_or(TIMEOUT))) {
             Ok(reached) => reached,
-            Err(error) => return last_resort(error.context(format!("node {} runs, but cannot be asked", config.id))),
+            Err(error) => {
+                let failure = error.context(format!("node {} runs, but cannot be asked", config.id));
+                return if stale { target.save_snapshot_after(failure, &config.data_dir) } else { Err(failure) };
+            }
         };
-        let saved = if sends_backups(&status) {
-            Download::begin(runtime, &client, vec![status], stale).and_then(|download| download.save(target))
-        } else {
-            through_snapshot(runtime, &client, &status, stale, &config.data_dir, target).or_else(last_resort)
-        };
+        let saved = Download::begin(runtime, &client, vec![status], stale).and_then(|download| download.save(target));
         runtime.block_on(client.close());
         saved
     })
@@ -78,29 +71,15 @@ fn with_runtime<T>(work: impl FnOnce(&Handle) -> Result<T>) -> Result<T> {
     done
 }
 
-/// The statuses of the nodes that answer and can send a backup: at least one.
+/// The statuses of the nodes that answer: at least one.
 async fn senders(client: &Client) -> Result<Vec<NodeStatus>> {
     let answers = client.status_of_all().await;
-    let senders: Vec<_> = answers.values().flatten().filter(|status| sends_backups(status)).cloned().collect();
+    let senders: Vec<_> = answers.values().flatten().cloned().collect();
     if !senders.is_empty() {
         return Ok(senders);
     }
-    if let Some(old) = answers.values().flatten().next() {
-        bail!(
-            "node {} runs version {}, which sends no backups, and no newer node answers: run this command on a node's \
-             machine, with that node's file",
-            old.node,
-            old.version
-        );
-    }
     let failure = answers.into_values().find_map(Result::err);
     Err(failure.map_or_else(|| anyhow!("no node is known"), |error| anyhow!(error).context("no node answers")))
-}
-
-/// Whether the node has version 0.4.0 or a later one.
-fn sends_backups(status: &NodeStatus) -> bool {
-    let numbers: Vec<u64> = status.version.split('.').map_while(|number| number.parse().ok()).collect();
-    numbers[..] >= [0, 4][..]
 }
 
 /// Connects to the node where it listens, or else where its peers find it. A node of another founding than the data
@@ -143,38 +122,6 @@ fn unconfirmed(status: &NodeStatus, error: client::Error) -> anyhow::Error {
         _ => format!("no backup at node {}", status.node),
     };
     anyhow!(error).context(what)
-}
-
-/// For a node of version 0.3.0, which sends no backups: has it write a snapshot, and copies that.
-fn through_snapshot(
-    runtime: &Handle,
-    client: &Client,
-    status: &NodeStatus,
-    stale: bool,
-    data_dir: &Path,
-    target: &Target,
-) -> Result<Saved> {
-    let node = status.node;
-    if !is_member(status) {
-        bail!(if stale {
-            format!("node {node} makes no snapshot, since {NO_MEMBER}")
-        } else {
-            may_be_old(node, NO_MEMBER)
-        });
-    }
-    let caveat = match runtime.block_on(client.read_at(node, Bytes::new(), Consistency::Linearizable)) {
-        Ok(_) => None,
-        Err(_) if stale => Some(stale_caveat(node)),
-        Err(error) => return Err(unconfirmed(status, error)),
-    };
-    // The request for the snapshot is repeated if the node restarts, and then it may have applied less.
-    let applied = runtime.block_on(client.status(node))?.applied_index;
-    let made = runtime.block_on(client.snapshot(node, SNAPSHOT_TIMEOUT));
-    let needed = made.with_context(|| format!("node {node} has made no snapshot"))?.max(applied);
-    match target.save_snapshot(data_dir)? {
-        Some(last) if last.index.0 >= needed => Ok(Saved { last, caveat }),
-        _ => bail!("node {node} has removed its snapshot before it was copied: repeat the command"),
-    }
 }
 
 fn stale_caveat(node: NodeId) -> String {
@@ -244,22 +191,5 @@ impl Read for Download<'_> {
         let taken = self.unread.split_to(buffer.len().min(self.unread.len()));
         buffer[..taken.len()].copy_from_slice(&taken);
         Ok(taken.len())
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn only_a_node_of_a_version_that_knows_the_request_is_asked_for_a_backup() {
-        let own = env!("CARGO_PKG_VERSION");
-        for (version, sends) in [("0.3.0", false), ("", false), (own, true), ("0.10.0-rc.1", true), ("1.0.0", true)] {
-            assert_eq!(
-                sends_backups(&NodeStatus { version: version.into(), ..NodeStatus::default() }),
-                sends,
-                "{version}"
-            );
-        }
     }
 }
