@@ -10,9 +10,11 @@ use std::time::{Duration, Instant, SystemTime};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
+use raft_core::GroupId;
 use raft_node_api::Consistency;
 use raft_node_api::protocol::{BackupPiece, Request, Response};
-use raft_node_runtime::{Raft, SnapshotError, View, write_backup};
+use raft_node_runtime::request_log::Requester;
+use raft_node_runtime::{Raft, SnapshotError, View, audit, write_backup};
 use tokio::sync::{Semaphore, oneshot};
 
 use crate::node::FutureResponse;
@@ -81,7 +83,7 @@ impl Backups {
         let given_up = || Response::BadRequest("the node has given up the backup, or was restarted".to_owned());
         let thread = match known {
             Some(thread) => thread,
-            None if piece.number == 0 => self.begin(key, view(raft, piece.may_be_stale).await?)?,
+            None if piece.number == 0 => self.begin(key, raft.group(), view(raft, piece.may_be_stale).await?)?,
             None => return Err(given_up()),
         };
         let (response, answer) = oneshot::channel();
@@ -90,7 +92,7 @@ impl Backups {
         answer.await.map_err(|_| given_up())
     }
 
-    fn begin(self: &Arc<Self>, key: Key, view: View) -> Result<Sender<Ask>, Response> {
+    fn begin(self: &Arc<Self>, key: Key, group: GroupId, view: View) -> Result<Sender<Ask>, Response> {
         let mut threads = self.threads.lock();
         let threads = threads.as_mut().ok_or(Response::ShuttingDown)?;
         // The client has repeated its first request.
@@ -111,6 +113,7 @@ impl Backups {
             }
         });
         spawned.map_err(|error| Response::BadRequest(format!("the node cannot start a thread: {error}")))?;
+        audit::backup(Requester { user: Some(&key.0), address: None }, group);
         threads.insert(key, thread.clone());
         Ok(thread)
     }

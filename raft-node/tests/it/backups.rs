@@ -86,6 +86,23 @@ async fn a_backup_has_the_writes_after_the_last_snapshot_with_either_file_and_in
 }
 
 #[tokio::test]
+async fn a_backup_leaves_one_audit_line_and_no_warning() {
+    let mut cluster = Cluster::start(1).await;
+    // Pieces that would count as large replies.
+    for key in 0..5 {
+        let value: Vec<u8> = (0..400_000).map(|_| rand::random()).collect();
+        cluster.client().put(&[key], &value).await.unwrap();
+    }
+    back_up(&cluster, None, &["from-cluster"]);
+    back_up(&cluster, Some(ONE), &["from-node"]);
+    assert!(cluster.terminate(ONE).success());
+    let log = cluster.log(ONE);
+    let recorded: Vec<&str> = log.lines().filter(|line| line.contains("audit: backup started")).collect();
+    assert!(recorded.len() == 2 && recorded[0].contains(r#"user="admin""#), "{log}");
+    assert!(!log.contains("large request"), "{log}");
+}
+
+#[tokio::test]
 async fn a_node_that_is_cut_off_or_stopped_gives_a_backup_only_with_stale() {
     let mut cluster = Cluster::start(2).await;
     cluster.client().put(b"key", b"acknowledged").await.unwrap();

@@ -10,6 +10,7 @@ use raft_node_kv::auth::Need;
 use raft_node_kv::commands::{Alarm, State, request};
 use raft_node_kv::config::Right;
 use raft_node_kv::service::{Done, Error};
+use raft_node_runtime::audit;
 use tonic::Code;
 
 use super::backup;
@@ -131,7 +132,9 @@ pub(crate) fn snapshot(client: Arc<Client>, _: pb::SnapshotRequest) -> Messages<
         let header = client.header_of(&state_to_back_up(&client).await?);
         client.confirm(Need::Root)?;
         let template = pb::SnapshotResponse { header, version: VERSION.to_owned(), ..Default::default() };
-        backup::begin(client.api.clone(), template).await
+        let messages = backup::begin(client.api.clone(), template).await?;
+        audit::backup(client.requester(), client.kv_service().raft().group());
+        Ok::<_, Status>(messages)
     };
     stream::once(begin).try_flatten().boxed()
 }

@@ -3,6 +3,7 @@
 //! The node that takes a request writes its line. That node knows the client's address, and a replay of the log
 //! repeats nothing.
 
+use raft_core::GroupId;
 use raft_net::ports::LogLimit;
 
 use super::request_log::{Requester, Summary, shown_key};
@@ -67,6 +68,17 @@ impl Drop for Change {
 /// tools show in hexadecimal.
 pub fn member(id: u64) -> String {
     if u32::try_from(id).is_ok() { format!("member {id}") } else { format!("member {id:x}") }
+}
+
+/// Records that a backup of the `group` begins to leave the node. It may be cut short, but its client gets data either way.
+pub fn backup(requester: Requester<'_>, group: GroupId) {
+    tracing::info!(
+        target: "audit",
+        user = requester.shown_user(),
+        address = requester.shown_address(),
+        group = (group != GroupId::FIRST).then_some(group.0),
+        "backup started"
+    );
 }
 
 /// Records a login with a wrong password, or for a user that does not exist.

@@ -20,7 +20,7 @@ use tonic::transport::Endpoint;
 
 use super::{found, members, restore};
 use crate::client::{Api, next, one, put};
-use crate::cluster::{Folder, Nodes};
+use crate::cluster::{Folder, Nodes, eventually};
 
 const BACKUPS: usize = 3;
 /// Keys that never change. Their values come first in a backup, and are more than the node buffers for a client.
@@ -167,6 +167,8 @@ async fn each_backup_in_our_format_under_writes_and_compactions_equals_the_store
         (copy.api(1).ready().await, copy)
     };
     check_backups(source.address(1), &source.cluster.file(1, "data"), in_ours).await;
+    let recorded = || source.cluster.log(1).unwrap().matches("audit: backup started").count();
+    eventually("each backup has one audit line", async || (recorded() == BACKUPS).then_some(())).await;
 }
 
 #[tokio::test]

@@ -1,5 +1,6 @@
 //! Finds the slow and the large requests of one connection, for the [log](request_log).
 
+use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
@@ -26,6 +27,8 @@ pub(crate) struct Tracker {
     summarize: Summarize,
     /// Each request has the slot that its id gives it.
     slots: [Option<Tracked>; SLOTS],
+    /// The ids of the requests for pieces of a backup. Their replies are meant to be large.
+    backups: BTreeSet<u64>,
 }
 
 /// The size of a command or a query. Other requests take as long as they take, and are not followed.
@@ -40,13 +43,17 @@ impl Tracker {
     /// `None` for another node, which logs the requests of its clients itself.
     pub(crate) fn new(name: &str, address: SocketAddr, summarize: Summarize) -> Option<Box<Self>> {
         let is_client = ClientConnection::node_named(name).is_none();
-        is_client.then(|| Box::new(Tracker { name: name.to_owned(), address, summarize, slots: Default::default() }))
+        let name = is_client.then(|| name.to_owned())?;
+        Some(Box::new(Tracker { name, address, summarize, slots: Default::default(), backups: BTreeSet::new() }))
     }
 
     /// Takes note of requests, each of which will [end](Self::end). A large one is always followed.
     pub(super) fn begin(&mut self, requests: &[(u64, Request)]) {
         let arrived = Instant::now();
         for (id, request) in requests {
+            if matches!(request, Request::Backup { .. }) {
+                self.backups.insert(*id);
+            }
             let slot = &mut self.slots[*id as usize % SLOTS];
             if size(request).is_some_and(|size| slot.is_none() || size >= LARGE_BYTES) {
                 *slot = Some(Tracked { id: *id, arrived, request: request.clone() });
@@ -56,6 +63,9 @@ impl Tracker {
 
     #[inline]
     pub(super) fn end(&mut self, id: u64, reply_bytes: usize) {
+        if self.backups.remove(&id) {
+            return;
+        }
         let tracked = self.slots[id as usize % SLOTS].take_if(|tracked| tracked.id == id);
         let request = tracked.as_ref().map(|tracked| &tracked.request);
         let took = tracked.as_ref().map_or(Duration::ZERO, |tracked| tracked.arrived.elapsed());
