@@ -94,11 +94,11 @@ pub use runtime::{Backup, Cut, Fatal, SnapshotPolicy, StartError, Survivor};
 // The rest of that layer is documented only in its module, so that this page lists what a `Replica` needs.
 #[doc(hidden)]
 pub use runtime::{
-    Applied, Builder, Checks, Conflict, ConflictKind, Consistency, Damage, Divergence, Durations, GroupError,
-    GroupOptions, GroupStatus, MemberInfo, Metrics, Node, NodeBuilder, Outcome, Proposal, Raft, RaftState, ReadRequest,
-    Refusal, Replies, ReplySink, RequestError, Responder, RestoreError, Shortfall, SnapshotError, SnapshotFileError,
-    SnapshotMetrics, SnapshotStats, Stage, StageTimes, Staged, Stager, Standing, StateMachine, Timings,
-    TransferFailure, Work, back_up, back_up_group, conformance, prepare_data_dir,
+    Applied, BackupError, Builder, Checks, Conflict, ConflictKind, Consistency, Damage, Divergence, Durations,
+    GroupError, GroupOptions, GroupStatus, MemberInfo, Metrics, Node, NodeBuilder, Outcome, Proposal, Raft, RaftState,
+    ReadRequest, Refusal, Replies, ReplySink, RequestError, Responder, RestoreError, Shortfall, SnapshotError,
+    SnapshotFileError, SnapshotMetrics, SnapshotStats, Stage, StageTimes, Staged, Stager, Standing, StateMachine,
+    Timings, TransferFailure, Work, back_up, back_up_group, conformance, prepare_data_dir,
 };
 
 /// Compiles the examples of `docs/changes.md`.

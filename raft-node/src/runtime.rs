@@ -97,9 +97,9 @@ pub use raft_node_api::{
     Consistency, Cut, MemberInfo, Replies, RestoreError, Staged, Stager, StateMachine, Work, conformance,
 };
 pub use raft_node_runtime::{
-    Applied, Backup, Builder, Checks, Conflict, ConflictKind, Damage, Divergence, Durations, Fatal, GroupError,
-    GroupOptions, GroupStatus, Metrics, Node, NodeBuilder, Outcome, Proposal, Raft, RaftState, ReadRequest, Refusal,
-    ReplySink, RequestError, Responder, Shortfall, SnapshotError, SnapshotFileError, SnapshotMetrics, SnapshotPolicy,
-    SnapshotStats, Stage, StageTimes, Standing, StartError, Survivor, Timings, TransferFailure, back_up, back_up_group,
-    prepare_data_dir,
+    Applied, Backup, BackupError, Builder, Checks, Conflict, ConflictKind, Damage, Divergence, Durations, Fatal,
+    GroupError, GroupOptions, GroupStatus, Metrics, Node, NodeBuilder, Outcome, Proposal, Raft, RaftState, ReadRequest,
+    Refusal, ReplySink, RequestError, Responder, Shortfall, SnapshotError, SnapshotFileError, SnapshotMetrics,
+    SnapshotPolicy, SnapshotStats, Stage, StageTimes, Standing, StartError, Survivor, Timings, TransferFailure,
+    back_up, back_up_group, prepare_data_dir,
 };

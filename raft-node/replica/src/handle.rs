@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 use raft_core::{Config, GroupId, LogIndex, NodeId};
 use raft_node_cluster::node::ClusterNode;
 use raft_node_cluster::route::{Attempts, Repeat, Router};
-use raft_node_runtime::{Backup, Fatal, Raft, SnapshotError};
+use raft_node_runtime::{Backup, BackupError, Fatal, Raft, SnapshotError};
 use tokio::sync::watch;
 use tokio::time::timeout_at;
 
@@ -249,22 +249,22 @@ impl<A: Replicated> Replica<A> {
     /// meanwhile. [`ReplicaBuilder::restore`](crate::ReplicaBuilder::restore) begins a cluster from it.
     ///
     /// # Errors
-    /// [`ReplicaError::Refused`] if the snapshot or its copy cannot be written; otherwise as for [`ready`](Self::ready).
+    /// [`ReplicaError::Refused`] if the file exists or cannot be written; otherwise as for [`ready`](Self::ready).
     pub async fn back_up(&self, to: impl AsRef<Path>) -> Result<Backup, ReplicaError> {
-        let (dir, to) = (self.node.dir.clone(), to.as_ref().to_owned());
-        let group = self.raft().group();
-        self.ready().await?;
-        self.raft().snapshot().await.map_err(|error| match error {
-            SnapshotError::ShuttingDown => ReplicaError::Stopped,
-            error => ReplicaError::Refused(error.to_string()),
-        })?;
-        let copy = tokio::task::spawn_blocking(move || match group {
-            GroupId::FIRST => raft_node_runtime::back_up(&dir, &to),
-            _ => raft_node_runtime::back_up_group(&dir, group, &to),
-        });
-        match copy.await.map_err(|_| ReplicaError::Stopped)? {
-            Ok(backup) => backup.ok_or_else(|| ReplicaError::Refused("the snapshot is gone".to_owned())),
-            Err(error) => Err(ReplicaError::Refused(error.to_string())),
+        const TRIES: u32 = 3;
+        let to = to.as_ref().to_owned();
+        let mut tries = 0;
+        loop {
+            self.ready().await?;
+            tries += 1;
+            match self.raft().back_up(&to).await {
+                Ok(backup) => return Ok(backup),
+                // The leader has just changed, or the node stops. `ready` waits for the next leader, or fails.
+                Err(BackupError::Unconfirmed(_)) if tries < TRIES => {}
+                Err(error @ BackupError::Unconfirmed(_)) => return Err(ReplicaError::Unavailable(error.to_string())),
+                Err(BackupError::Snapshot(SnapshotError::ShuttingDown)) => return Err(ReplicaError::Stopped),
+                Err(error) => return Err(ReplicaError::Refused(error.to_string())),
+            }
         }
     }
 

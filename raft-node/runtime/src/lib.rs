@@ -36,7 +36,8 @@ pub use base::damage::Damage;
 pub use base::divergence::Divergence;
 pub use base::durations::Durations;
 pub use base::error::{
-    Conflict, ConflictKind, Fatal, GroupError, SnapshotError, SnapshotFileError, StartError, TransferFailure,
+    BackupError, Conflict, ConflictKind, Fatal, GroupError, SnapshotError, SnapshotFileError, StartError,
+    TransferFailure,
 };
 pub use base::metrics::{Metrics, SnapshotMetrics, SnapshotStats};
 pub use base::reply::{Applied, Outcome, ReplySink, RequestError, Responder};
@@ -45,7 +46,8 @@ pub use base::state::RaftState;
 pub use base::timings::{Stage, StageTimes, Timings};
 pub use event_loop::control::GroupStatus;
 pub use handle::Raft;
-pub use node::backup::{Backup, back_up, back_up_group};
+pub use node::backup::Backup;
+pub use node::backup::directory::{back_up, back_up_group};
 pub use node::builder::Builder;
 pub use node::node_builder::NodeBuilder;
 pub use node::recover::Survivor;

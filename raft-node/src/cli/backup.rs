@@ -77,7 +77,8 @@ pub(super) fn run(args: &MakeBackupArgs) -> Result<Done> {
     offline::keep_files_private();
     let (client, node) = (args.as_client(), args.as_node());
     let origin = Origin::find(&client, &node)?;
-    let target = Target::create(&args.file, args.format.unwrap_or(origin.usual_format()), args.json)?;
+    let format = args.format.unwrap_or(origin.usual_format());
+    let target = Target::create(&args.file, format, origin.running_dir(), args.json)?;
     let Saved { last, caveat } = match origin {
         Origin::Cluster(config) => running::from_cluster(&client, *config, args.stale, &target)?,
         Origin::Running(config) => running::from_node(&config, args.timeout, args.stale, &target)?,

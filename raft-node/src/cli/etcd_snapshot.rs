@@ -21,5 +21,5 @@ pub(super) fn restore(config: &NodeConfig, file: &Path, raise: Raise) -> Result<
     let restored =
         stopped::node(config, store)?.restore_state(raise, |out| database.write_state(commands::new_cluster_id(), out));
     let last = restored.map_err(|error| stopped::explain(config, error))?;
-    Ok((Backup { last, bytes: file.metadata()?.len() }, *stored.borrow()))
+    Ok((Backup { last, bytes: file.metadata()?.len(), may_be_stale: false }, *stored.borrow()))
 }

@@ -71,7 +71,7 @@ fn name(args: &BackupArgs) -> &[u8] {
 
 /// `revision` is that of a restored store with history.
 fn told(args: &BackupArgs, backup: &Backup, revision: Option<i64>, next: &str) -> Result<Done> {
-    let Backup { last, bytes } = backup;
+    let Backup { last, bytes, .. } = backup;
     if args.node.json {
         let mut document = json!({ "last_index": last.index.0, "last_term": last.term.0, "bytes": bytes });
         if let Some(revision) = revision {

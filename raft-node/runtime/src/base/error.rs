@@ -6,6 +6,7 @@ use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use raft_core::driver::RequestError;
 use raft_core::{ConfigError, GroupId, LogIndex, NodeId, TransferError};
 use raft_net::NetError;
 use raft_storage::StorageError;
@@ -316,6 +317,21 @@ pub enum SnapshotError {
     ShuttingDown,
 }
 
+/// Why [`Raft::back_up`](crate::Raft::back_up) has made no backup.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum BackupError {
+    /// The linearizable read has failed, so the node may lack acknowledged commands. Try again, or at another node.
+    #[error("no quorum has confirmed that this node has all acknowledged commands: {0}")]
+    Unconfirmed(RequestError),
+    /// The state machine has given no state.
+    #[error(transparent)]
+    Snapshot(#[from] SnapshotError),
+    /// The file exists already, or cannot be written.
+    #[error(transparent)]
+    File(#[from] SnapshotFileError),
+}
+
 /// Version of the format of snapshot files.
 pub(crate) const FORMAT: u32 = 1;
 
@@ -346,6 +362,18 @@ pub enum SnapshotFileError {
         dir: PathBuf,
         /// One of its other groups.
         group: GroupId,
+    },
+    /// The newest snapshot of a stopped node lacks commands that the node has, so a backup of it would lose them.
+    #[error(
+        "{}: this snapshot ends at entry {last}, but the node has later commands. Start the node and call \
+         `Raft::back_up`; or copy this file, which is a backup without those commands",
+        snapshot.display()
+    )]
+    Stale {
+        /// The file.
+        snapshot: PathBuf,
+        /// The last entry in it.
+        last: LogIndex,
     },
     /// The file cannot be read or written.
     #[error("{}: {source}", path.display())]

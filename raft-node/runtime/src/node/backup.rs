@@ -1,24 +1,23 @@
 //! The files of backups. They have the format of a snapshot.
 
+pub(crate) mod directory;
+mod pace;
+mod running;
+
 use std::fs::{File, TryLockError};
 use std::io::{self, Read as _, Write as _};
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
-use std::time::Instant;
 
 use raft_core::{GroupId, LogId, LogIndex, Membership, NodeId, SnapshotMeta, Term};
 
-use crate::base::background::PIECE;
 use crate::base::error::SnapshotFileError;
-use crate::base::reserve::Reserve;
 use crate::base::view::View;
 use crate::event_loop::open;
 use crate::snapshot::file::{self, FileHeader, FileReader};
 use crate::snapshot::names::{Kind, kind_of, sync_dir};
 use crate::snapshot::remove;
 
-/// Attempts to copy the newest snapshot. The node may remove it meanwhile, when there is a newer one.
-const TRIES: u32 = 5;
 /// The entry that stands for a state which comes from elsewhere.
 pub(super) const FIRST_ENTRY: LogId = LogId { term: Term(1), index: LogIndex(1) };
 
@@ -29,51 +28,9 @@ pub struct Backup {
     pub last: LogId,
     /// Size of the file, in bytes.
     pub bytes: u64,
-}
-
-/// Copies the newest snapshot of a node into the new file `to`, verifies the copy, and makes it durable. Only its owner
-/// may read it.
-///
-/// `data_dir` is the node's data directory; the node may be running. Returns `None` if there is no snapshot yet.
-///
-/// The backup is as old as that snapshot. It has every command that was acknowledged before a linearizable
-/// [read](crate::Raft::read) at this node, if [`Raft::snapshot`](crate::Raft::snapshot) is called after that read.
-///
-/// A snapshot holds the replicated state up to one committed entry, sessions included, and nothing that belongs to the
-/// node. [`Builder::restore`](crate::Builder::restore) starts a cluster from it.
-///
-/// # Errors
-/// [`SnapshotFileError::OtherGroup`] for the directory of a [`Node`](crate::Node) with any group but the first.
-///
-/// Another [`SnapshotFileError`], for example if `to` exists already or the disk is full. A backup leaves
-/// as much space for a log on that disk as a received snapshot does. No partial copy is left, unless the process is killed: that
-/// leaves `<to>.part`, which the next backup to the same file replaces.
-pub fn back_up(data_dir: &Path, to: &Path) -> Result<Option<Backup>, SnapshotFileError> {
-    let dir = open::folder(data_dir, GroupId::FIRST);
-    let others = open::other_groups(data_dir).map_err(|source| SnapshotFileError::Io { path: dir, source })?;
-    if let Some(group) = others.into_iter().min() {
-        return Err(SnapshotFileError::OtherGroup { dir: data_dir.to_owned(), group });
-    }
-    back_up_group(data_dir, GroupId::FIRST, to)
-}
-
-/// Like [`back_up`], for one group of a [`Node`](crate::Node). [`Node::restore_group`](crate::Node::restore_group) founds a
-/// group from the file.
-///
-/// # Errors
-/// A [`SnapshotFileError`], for example if `to` exists already or the disk is full.
-pub fn back_up_group(data_dir: &Path, group: GroupId, to: &Path) -> Result<Option<Backup>, SnapshotFileError> {
-    let dir = open::folder(data_dir, group);
-    let mut tries = 0;
-    loop {
-        let Some(newest) = newest(&dir)? else { return Ok(None) };
-        tries += 1;
-        match copy(&newest, to) {
-            Ok(backup) => return Ok(Some(backup)),
-            Err(error) if newest.exists() || tries == TRIES => return Err(error),
-            Err(_) => {}
-        }
-    }
+    /// The node may have had later commands. Only for a backup that [`back_up`](crate::back_up) has just copied from the
+    /// directory of a node whose log it cannot read.
+    pub may_be_stale: bool,
 }
 
 /// Opens the newest snapshot of a node, which may be running, to be sent as a backup. The file stays whole until it is
@@ -180,13 +137,18 @@ impl NewBackup {
         file.sync_all()
     }
 
-    /// Has `write` write the whole file, in any format and in place of what it had. That leaves time and space on the disk to
-    /// a node that may be running.
+    /// Has `write` write the whole file, in any format and in place of what it had. That leaves space on the disk for
+    /// a node's log, and also time if a node uses the disk. `node_dir` is the data directory of a running node, if the
+    /// caller knows of one.
     ///
     /// # Errors
     /// Those of `write` and of the disk.
-    pub fn fill(&self, write: impl FnOnce(&mut dyn io::Write) -> io::Result<()>) -> io::Result<()> {
-        fill(&File::options().write(true).truncate(true).open(&self.part)?, self.folder(), write)
+    pub fn fill(
+        &self,
+        node_dir: Option<&Path>,
+        write: impl FnOnce(&mut dyn io::Write) -> io::Result<()>,
+    ) -> io::Result<()> {
+        pace::fill(&File::options().write(true).truncate(true).open(&self.part)?, self.folder(), node_dir, write)
     }
 
     /// The file, as long as it is not finished.
@@ -272,38 +234,6 @@ fn folder_of(file: &Path) -> &Path {
     file.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."))
 }
 
-/// Copies a snapshot into `<to>.part`, checks that, and renames it. What an interrupted copy has left there is replaced.
-fn copy(from: &Path, to: &Path) -> Result<Backup, SnapshotFileError> {
-    let io = |path: &Path| {
-        let path = path.to_owned();
-        move |source| SnapshotFileError::Io { path, source }
-    };
-    // Before anything is created beside it, perhaps in `/dev`.
-    check_unused(to).map_err(io(to))?;
-    let source = File::open(from).map_err(io(from))?;
-    // The node may remove the file at any moment. It does not truncate one that is locked.
-    check_lock(&source.try_lock_shared(), "the node is removing it").map_err(io(from))?;
-    let part = to.with_added_extension("part");
-    let target = create_locked(&part).map_err(io(&part))?;
-    let folder = folder_of(to);
-    let write = || {
-        // Again with the lock: whoever had it before may have just finished.
-        check_unused(to).map_err(io(to))?;
-        let fill = || {
-            Reserve::full(folder)?.check(folder, source.metadata()?.len())?;
-            fill(&target, folder, |out| io::copy(&mut &source, out).map(drop))
-        };
-        fill().map_err(io(&part))?;
-        // If the copy is damaged because the snapshot is, the error names the snapshot.
-        let (header, bytes) = file::check(&part).or_else(|error| file::check(from).and(Err(error)))?;
-        check_unused(to).and_then(|()| std::fs::rename(&part, to)).map_err(io(to))?;
-        Ok(Backup { last: header.meta.last, bytes })
-    };
-    let backup = write().inspect_err(|_| remove(&part))?;
-    sync_dir(folder).map_err(io(folder))?;
-    Ok(backup)
-}
-
 /// Creates a file and locks it. One of that name that is not locked is removed first, and not written to: it may be a
 /// link, or belong to somebody else.
 fn create_locked(path: &Path) -> io::Result<File> {
@@ -335,41 +265,6 @@ fn check_unused(name: &Path) -> io::Result<()> {
     }
 }
 
-/// Has `write` write `target`, which is in `folder`, and makes that durable.
-fn fill(target: &File, folder: &Path, write: impl FnOnce(&mut dyn io::Write) -> io::Result<()>) -> io::Result<()> {
-    let mut out = io::BufWriter::with_capacity(PIECE, Paced { target, folder, reserve: Reserve::full(folder)? });
-    write(&mut out)?;
-    out.flush()?;
-    target.sync_all()
-}
-
-/// Writes a file in durable pieces.
-///
-/// A node that uses this disk may be running: its writes must not be delayed, and its log must not run out of space.
-/// Whether it does cannot be told: file systems may share their space.
-struct Paced<'a> {
-    target: &'a File,
-    folder: &'a Path,
-    reserve: Reserve,
-}
-
-impl io::Write for Paced<'_> {
-    fn write(&mut self, data: &[u8]) -> io::Result<usize> {
-        let piece = &data[..data.len().min(PIECE)];
-        self.reserve.check(self.folder, piece.len() as u64)?;
-        let begun = Instant::now();
-        self.target.write_all(piece)?;
-        self.target.sync_data()?;
-        // Leaves the disk to others for half of the time.
-        std::thread::sleep(begun.elapsed());
-        Ok(piece.len())
-    }
-
-    fn flush(&mut self) -> io::Result<()> {
-        Ok(())
-    }
-}
-
 /// The newest complete snapshot in a directory. File names sort by log index.
 pub(super) fn newest(dir: &Path) -> Result<Option<PathBuf>, SnapshotFileError> {
     let io = |source| SnapshotFileError::Io { path: dir.to_owned(), source };
@@ -386,6 +281,7 @@ pub(super) mod tests {
     use std::fs;
     use std::sync::Arc;
 
+    use super::directory::back_up;
     use super::*;
 
     /// Makes a snapshot of `state` in a data directory, and returns its path.

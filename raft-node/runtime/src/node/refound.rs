@@ -20,7 +20,7 @@ use crate::snapshot::file::FileReader;
 use crate::workers::chores::{Chore, Found};
 
 impl Node {
-    /// Founds the group `new` on this node's disk, with the state in a [backup](crate::back_up_group) of any group.
+    /// Founds the group `new` on this node's disk, with the state in a [backup](crate::Raft::back_up) of any group.
     ///
     /// This node becomes the only voter. Open the group with an empty state machine and
     /// [`join(true)`](crate::GroupOptions::join): the machine is restored, the node leads, and others can be added.
@@ -86,7 +86,7 @@ fn restore(tools: &Tools, new: GroupId, backup: &Path) -> Result<Backup, StartEr
     let last = data.header.meta.last;
     let mut data = tools.call_off.watch(data);
     let bytes = found(tools, new, last.term, last.index, |out| io::copy(&mut data, out).map(drop))?;
-    Ok(Backup { last, bytes })
+    Ok(Backup { last, bytes, may_be_stale: false })
 }
 
 fn recover<M: StateMachine>(tools: &Tools, old: GroupId, mut machine: M, new: GroupId) -> Result<Backup, GroupError> {
@@ -104,7 +104,8 @@ fn recover<M: StateMachine>(tools: &Tools, old: GroupId, mut machine: M, new: Gr
     let cut = machine.cut().map_err(|error| StartError::StateMachine(error.into()))?;
     let cut = cut.ok_or_else(|| StartError::Restore("it takes no snapshots".into()))?;
     let state = |out: &mut dyn io::Write| cut.write_to(&mut tools.call_off.watch(out));
-    Ok(Backup { last, bytes: found(tools, new, status.current_term, last.index, state)? })
+    let bytes = found(tools, new, status.current_term, last.index, state)?;
+    Ok(Backup { last, bytes, may_be_stale: false })
 }
 
 fn apply_up_to(

@@ -55,7 +55,7 @@ pub fn members_in_backup(backup: &Path) -> Result<Membership, SnapshotFileError>
 }
 
 impl<M: StateMachine> Builder<M> {
-    /// Prepares this node to start a new cluster with the state in a [backup](crate::back_up).
+    /// Prepares this node to start a new cluster with the state in a [backup](crate::Raft::back_up).
     ///
     /// The node becomes the only voter, and leads when it is started the next time. Others can be added then. The
     /// builder needs the same settings as for [`survivor`](Self::survivor), but the data directory must never have been
@@ -128,7 +128,7 @@ impl<M: StateMachine> Builder<M> {
         }
         drop(snapshots);
         self.begin_alone(&start)?;
-        Ok(Backup { last, bytes })
+        Ok(Backup { last, bytes, may_be_stale: false })
     }
 
     /// Like [`restore`](Self::restore), with a `state` that comes from elsewhere. Returns the entry that stands for it.

@@ -1,6 +1,6 @@
 //! A node's data directory: how it is made, how its log is opened, and whether it is still there.
 
-use std::fs::{self, DirBuilder, File, Permissions};
+use std::fs::{self, DirBuilder, File, Permissions, TryLockError};
 use std::io;
 use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
@@ -136,6 +136,17 @@ fn with_mark(dir: &Path, options: &StoreOptions) -> StoreOptions {
     options
 }
 
+/// Whether a node runs with this data directory, in this process or in another: its [`Monitor`] locks the log's directory.
+///
+/// RocksDB's own lock cannot be tested from the process that holds it.
+pub(crate) fn is_running(dir: &Path) -> bool {
+    let Ok(log) = File::open(dir.join(LOG)) else { return false };
+    let is_locked = matches!(log.try_lock(), Err(TryLockError::WouldBlock));
+    // Not only by closing it: a process that another thread is starting may have the descriptor, too.
+    let _ = log.unlock();
+    is_locked
+}
+
 /// Stops the node when its log has been deleted, moved, replaced or unmounted. Writes to files that are open would go on
 /// succeeding, and be lost.
 pub(crate) struct Monitor {
@@ -152,14 +163,18 @@ impl Monitor {
         let path = std::path::absolute(dir.join(LOG)).map_err(failed)?;
         // As long as it is open, no other folder gets its inode.
         let folder = File::open(&path).map_err(failed)?;
+        // For `is_running`. A file system without locks must not keep the node from starting.
+        let _ = folder.try_lock_shared();
         let (stop, stopped) = channel();
         let thread = Builder::new().name("raft-data-dir".into()).spawn(move || {
             while stopped.recv_timeout(CHECK_INTERVAL) == Err(RecvTimeoutError::Timeout) {
                 // Twice: a listing may miss both a file that is being removed and its successor.
                 if is_gone(&path, &folder) && is_gone(&path, &folder) {
-                    return inbox.send(News::Fatal(Fatal::LogGone(path)));
+                    inbox.send(News::Fatal(Fatal::LogGone(path)));
+                    break;
                 }
             }
+            let _ = folder.unlock();
         })?;
         Ok(Monitor { dir: dir.to_owned(), stop, thread })
     }

@@ -127,7 +127,7 @@ fn write(
     let file = file.map_err(|error| Failure::Disk(io::Error::other(error)))?;
     let mut disk_error = None;
     let mut source_error = None;
-    let filled = file.fill(|out| {
+    let filled = file.fill(None, |out| {
         source_error = source(&mut Noting { out, error: &mut disk_error }).err();
         Ok(())
     });
@@ -139,7 +139,7 @@ fn write(
     let last = checked.map_err(|error| Failure::Source(error.to_string()))?;
     let checksum = folder::checksum(file.part()).map_err(Failure::Disk)?;
     let bytes = file.finish_with(|_| Ok(())).map_err(Failure::Disk)?;
-    Ok((Backup { last, bytes }, checksum))
+    Ok((Backup { last, bytes, may_be_stale: false }, checksum))
 }
 
 /// Keeps the error of `out`, to tell it from those of what writes.

@@ -38,19 +38,21 @@ pub(super) struct Target {
     backup: NewBackup,
     pub(super) path: PathBuf,
     format: Format,
+    /// The data directory of the node that sends the backup, if that runs on this machine.
+    node_dir: Option<PathBuf>,
     pub(super) json: bool,
 }
 
 impl Target {
-    pub(super) fn create(path: &Path, format: Format, json: bool) -> Result<Self> {
-        Ok(Target { backup: NewBackup::create(path)?, path: path.to_owned(), format, json })
+    pub(super) fn create(path: &Path, format: Format, node_dir: Option<PathBuf>, json: bool) -> Result<Self> {
+        Ok(Target { backup: NewBackup::create(path)?, path: path.to_owned(), format, node_dir, json })
     }
 
     /// Writes the `state` of a store, in place of whatever was written before.
     pub(super) fn save(&self, meta: SnapshotMeta, state: &mut dyn Read) -> Result<LogId> {
         let last = meta.last;
         let mut state = Shown { state, bytes: 0, progress: Progress::new(self.json) };
-        let written = self.backup.fill(|out| match self.format {
+        let written = self.backup.fill(self.node_dir.as_deref(), |out| match self.format {
             Format::Native => write_state(meta, &mut state, out),
             Format::Etcd => {
                 raft_node_etcd::files::export(&mut state, self.backup.folder(), |_| Ok(out))?;
@@ -63,7 +65,7 @@ impl Target {
     }
 
     /// Writes the newest snapshot file in a data directory. `None` if there is none.
-    pub(super) fn save_snapshot(&self, data_dir: &Path) -> Result<Option<LogId>> {
+    fn save_snapshot(&self, data_dir: &Path) -> Result<Option<LogId>> {
         let Some(snapshot) = open_newest_snapshot(data_dir)? else { return Ok(None) };
         let (meta, mut state) = read_state(snapshot, data_dir)?;
         self.save(meta, &mut state).map(Some)

@@ -56,6 +56,14 @@ impl Origin {
         Ok(Origin::Stopped(Directory { path: data_dir, cluster, id, peers, usual_format: Format::Native }))
     }
 
+    /// The data directory of the node, if it runs on this machine.
+    pub(super) fn running_dir(&self) -> Option<PathBuf> {
+        match self {
+            Origin::Running(config) => Some(config.data_dir.clone()),
+            Origin::Cluster(_) | Origin::Stopped(_) => None,
+        }
+    }
+
     /// The format with which a cluster of this kind is restored.
     pub(super) fn usual_format(&self) -> Format {
         match self {
