@@ -51,6 +51,8 @@ pub(super) struct Directory {
     /// The members that it has listed last, and those that may have been added since.
     pub(super) members: BTreeSet<Machine>,
     pub(super) is_restored: bool,
+    /// The cluster that its snapshot was saved from.
+    pub(super) restored_from: Option<Cluster>,
     /// Whether it was copied from another machine, and so is at no member's address.
     is_copy: bool,
     /// Whether the operator has asked for a new cluster in it.
@@ -88,6 +90,8 @@ pub(super) struct Judge {
     pub(super) in_use: BTreeMap<Machine, usize>,
     pub(super) acknowledged: BTreeMap<Key, Cluster>,
     pub(super) clusters: BTreeSet<Cluster>,
+    /// The cluster that the last snapshot was saved from.
+    pub(super) saved: Option<Cluster>,
     pub(super) violations: Vec<String>,
     /// Number of exits of nodes that had served.
     pub(super) exits: u64,
@@ -196,6 +200,9 @@ impl Judge {
         if self.clusters.insert(cluster) {
             self.check_founding(machine, now);
             self.note_restore(machine);
+            if let Some(original) = self.at(machine).restored_from.filter(|_| self.at(machine).cluster.is_none()) {
+                self.revisions.descends(cluster, original);
+            }
         }
         self.acknowledged.insert(written, cluster);
         let own = self.at(machine);

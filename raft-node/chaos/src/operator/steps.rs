@@ -114,6 +114,8 @@ impl Run {
         let command = self.machines.borrow().save(machine, &snapshot)?;
         execute(command).await?;
         self.snapshot.replace(snapshot);
+        let mut judge = self.judge.borrow_mut();
+        judge.saved = judge.at(machine).cluster;
         Ok(())
     }
 
@@ -128,7 +130,9 @@ impl Run {
         for &machine in machines {
             let snapshot = self.snapshot.borrow().clone();
             let directory = self.judge.borrow_mut().replace(machine);
+            let saved = self.judge.borrow().saved;
             self.judge.borrow_mut().at_mut(machine).is_restored = true;
+            self.judge.borrow_mut().at_mut(machine).restored_from = saved;
             self.step("restore", &format!("{snapshot} into data-{directory} of node {machine}, among {founders:?}"));
             let command = self.machines.borrow().restore(machine, directory, &snapshot, founders)?;
             execute(command).await?;
