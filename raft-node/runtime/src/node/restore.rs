@@ -153,11 +153,14 @@ impl<M: StateMachine> Builder<M> {
     /// elsewhere. All founders must have the same, and nothing here checks that. The state machine must have a disk of
     /// its own.
     ///
+    /// If it `is_restore`, the term is raised. Each founder takes that from its own clock, and the highest one prevails.
+    ///
     /// # Errors
     /// As for [`restore_state`](Self::restore_state).
     #[doc(hidden)]
     pub fn found_with(
         mut self,
+        is_restore: bool,
         state: impl FnOnce(&mut dyn io::Write) -> io::Result<()> + Send,
     ) -> Result<(), StartError> {
         let (Identity { node, .. }, _) = self.owner()?;
@@ -166,7 +169,8 @@ impl<M: StateMachine> Builder<M> {
         storage.pin_founders(GroupId::FIRST, &founders)?;
         let meta = SnapshotMeta { last: FIRST_ENTRY, membership: member::founders(&founders, &self.start.peers) };
         load(&mut self.machine, &meta, state)?;
-        let hard_state = Some(HardState { current_term: FIRST_ENTRY.term, voted_for: None });
+        let current_term = if is_restore { raise::term(FIRST_ENTRY.term, SystemTime::now()) } else { FIRST_ENTRY.term };
+        let hard_state = Some(HardState { current_term, voted_for: None });
         let (seq, entries) = (WriteSeq(1), Entries::new());
         let write = Write { seq, hard_state, log_start: Some(meta), truncate_from: None, entries };
         Ok(storage.write(&[(GroupId::FIRST, write)])?)

@@ -141,7 +141,8 @@ pub(super) fn convert(mut config: NodeConfig, drop_in: &DropIn, progress: &impl 
     let (keys, revision) = (database.keys(), database.revision());
     identity.apply(&mut config);
 
-    if let Err(error) = progress.while_reading(|| build(&config, &identity, &schemes, database, cluster_id)) {
+    if let Err(error) = progress.while_reading(|| build(&config, &identity, &schemes, database, cluster_id, is_restore))
+    {
         settle(&dir)?;
         return Err(error.context(unusable()));
     }
@@ -212,6 +213,7 @@ fn build(
     known: &PeerSchemes,
     database: Database,
     cluster_id: u64,
+    is_restore: bool,
 ) -> Result<()> {
     let dir = &config.data_dir;
     let text = "etcd's data are being converted. The next start finishes that, or begins anew.\n";
@@ -220,5 +222,6 @@ fn build(
         .with_context(|| format!("cannot write in {}", dir.display()))?;
     identity.write(dir)?;
     schemes::write(config, known)?;
-    Ok(stopped::node(config, stopped::store(config)?)?.found_with(|out| database.write_state(cluster_id, out))?)
+    Ok(stopped::node(config, stopped::store(config)?)?
+        .found_with(is_restore, |out| database.write_state(cluster_id, out))?)
 }

@@ -328,7 +328,9 @@ async fn restored_members_serve_only_after_one_raise_that_all_share() {
     let mut revisions = Vec::new();
     for member in restored {
         let status = async || member.api().maintenance().status(StatusRequest {}).await.ok();
-        revisions.push(eventually("the member answers", status).await.into_inner().header.unwrap().revision);
+        let header = eventually("the member answers", status).await.into_inner().header.unwrap();
+        assert!(raft_core::Term(header.raft_term).is_after_recovery(), "{header:?}");
+        revisions.push(header.revision);
     }
     let raised = revisions[0];
     assert!(raised >= by_the_clock && revisions == [raised; 3], "{revisions:?}");
