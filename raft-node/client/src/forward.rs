@@ -67,8 +67,8 @@ impl Dialler {
         self.make(Some(PeerLinks::new(reports, SILENCE)))
     }
 
-    /// Asks the `node` at `address` for its status, on a connection of its own. Waits for `limit` at most for that
-    /// connection, and as long for the answer. Must be called within a tokio runtime.
+    /// Asks the `node` at `address` for its status, on a connection of its own. Waits for `limit` at most for each of
+    /// the name's resolution, that connection and the answer. Must be called within a tokio runtime.
     ///
     /// # Errors
     /// [`Error::Config`]: there is no socket to be had.

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use quinn::{Connection, ConnectionError, TransportErrorCode};
 use raft_core::{GroupId, NodeId};
-use raft_net::{ClientEndpoint, DialError, explain};
+use raft_net::{ClientEndpoint, DialError, explain, harmless};
 use raft_node_api::protocol::{NodeStatus, Request, Response};
 use tokio::time::timeout;
 
@@ -22,13 +22,20 @@ pub enum Probed {
     Refusal(String),
     /// Nothing answers, or something that speaks another protocol.
     Silence,
+    /// No packet was sent, for this reason. As a rule, the host's name cannot be resolved.
+    NotAsked(String),
 }
 
-/// Waits for `limit` at most for the connection, and as long for the status.
+/// Waits for `limit` at most for each step: the name's resolution, the connection, and the status.
 pub(crate) async fn probe(endpoint: &ClientEndpoint, node: NodeId, address: &str, limit: Duration) -> Probed {
-    let connection = match timeout(limit, endpoint.connect(node, address)).await {
+    let found = match timeout(limit, endpoint.resolve(address)).await {
+        Ok(Ok(found)) => found,
+        Ok(Err(error)) => return verdict_on(&error),
+        Err(_) => return Probed::NotAsked(format!("cannot resolve {} in time", harmless(address))),
+    };
+    let connection = match timeout(limit, endpoint.connect_to_any(node, address, found)).await {
         Ok(Ok(connection)) => connection,
-        Ok(Err(error)) => return refusal_in(&error).map_or(Probed::Silence, Probed::Refusal),
+        Ok(Err(error)) => return verdict_on(&error),
         Err(_) => return Probed::Silence,
     };
     match status_over(connection, limit).await {
@@ -37,21 +44,25 @@ pub(crate) async fn probe(endpoint: &ClientEndpoint, node: NodeId, address: &str
     }
 }
 
-/// Why one of the two ends has refused the other. `None` if the `error` does not show that a node is there.
-fn refusal_in(error: &DialError) -> Option<String> {
-    let source = match error {
-        DialError::Untrusted { reason, .. } => return Some(reason.clone()),
-        DialError::Handshake { source, .. } => source,
-        _ => return None,
-    };
+/// What a failed dial shows about the node.
+fn verdict_on(error: &DialError) -> Probed {
+    match error {
+        DialError::Untrusted { reason, .. } => Probed::Refusal(reason.clone()),
+        DialError::Handshake { source, .. } if is_refusal(source) => Probed::Refusal(explain(source)),
+        DialError::Handshake { .. } | DialError::Tcp { .. } | DialError::Timeout { .. } => Probed::Silence,
+        _ => Probed::NotAsked(error.to_string()),
+    }
+}
+
+/// Whether a node is there, and one of the two ends has refused the other.
+fn is_refusal(error: &ConnectionError) -> bool {
     let other_protocol = TransportErrorCode::crypto(NO_APPLICATION_PROTOCOL);
-    let is_refusal = match source {
+    match error {
         ConnectionError::ConnectionClosed(close) => close.error_code != other_protocol,
         ConnectionError::TransportError(own) => own.code != other_protocol,
         ConnectionError::ApplicationClosed(_) => true,
         _ => false,
-    };
-    is_refusal.then(|| explain(source))
+    }
 }
 
 async fn status_over(connection: Connection, limit: Duration) -> Result<NodeStatus, String> {
@@ -74,24 +85,27 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_refused_handshake_is_an_answer_and_a_foreign_protocol_is_none() {
+    fn a_failed_dial_is_silence_only_if_a_packet_was_sent_and_no_node_has_answered() {
         let (node, address) = (NodeId(1), ([127, 0, 0, 1], 1).into());
         let handshake = |source| DialError::Handshake { node, address, source };
         let closed = |error_code| {
             let close = ConnectionClose { error_code, frame_type: None, reason: "".into() };
             handshake(ConnectionError::ConnectionClosed(close))
         };
-        for (case, error, is_refusal) in [
-            ("an expired certificate", closed(TransportErrorCode::crypto(45)), true),
-            ("another CA", closed(TransportErrorCode::crypto(48)), true),
-            ("too many handshakes", closed(TransportErrorCode::CONNECTION_REFUSED), true),
-            ("its certificate is revoked", DialError::Untrusted { node, address, reason: String::new() }, true),
-            ("another protocol", closed(TransportErrorCode::crypto(NO_APPLICATION_PROTOCOL)), false),
-            ("another version of QUIC", handshake(ConnectionError::VersionMismatch), false),
-            ("the handshake times out", handshake(ConnectionError::TimedOut), false),
-            ("no answer", DialError::Timeout { node, address }, false),
+        let unknown_name = DialError::Resolve { address: "a:1".into(), source: std::io::ErrorKind::Other.into() };
+        for (case, error, expected) in [
+            ("an expired certificate", closed(TransportErrorCode::crypto(45)), "Refusal"),
+            ("another CA", closed(TransportErrorCode::crypto(48)), "Refusal"),
+            ("too many handshakes", closed(TransportErrorCode::CONNECTION_REFUSED), "Refusal"),
+            ("its certificate is revoked", DialError::Untrusted { node, address, reason: String::new() }, "Refusal"),
+            ("another protocol", closed(TransportErrorCode::crypto(NO_APPLICATION_PROTOCOL)), "Silence"),
+            ("another version of QUIC", handshake(ConnectionError::VersionMismatch), "Silence"),
+            ("the handshake times out", handshake(ConnectionError::TimedOut), "Silence"),
+            ("no answer", DialError::Timeout { node, address }, "Silence"),
+            ("the name is not resolved", unknown_name, "NotAsked"),
+            ("only IPv6 addresses, and no such socket", DialError::NoAddress("a:1".into()), "NotAsked"),
         ] {
-            assert_eq!(refusal_in(&error).is_some(), is_refusal, "{case}");
+            assert!(format!("{:?}", verdict_on(&error)).starts_with(expected), "{case}");
         }
     }
 }

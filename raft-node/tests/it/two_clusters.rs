@@ -117,6 +117,21 @@ async fn a_node_is_not_recovered_while_a_survivor_has_more() {
 }
 
 #[tokio::test]
+async fn a_node_that_cannot_resolve_a_peer_is_recovered_only_with_the_override() {
+    let mut cluster = Cluster::start(3).await;
+    let (id, file) = (NodeId(1), cluster.file(NodeId(1), "toml"));
+    cluster.client().put(b"k", b"old").await.expect("written");
+    catches_up(&cluster.client(), id).await;
+    cluster.ids().into_iter().for_each(|id| cluster.kill(id));
+    let text = fs::read_to_string(&file).expect("read").replace(&cluster.address(NodeId(2)), "gone.invalid:7400");
+    fs::write(&file, text).expect("written");
+    let (code, text) = cluster.run(Some(id), &["recover", "--force"]);
+    assert!(code == 1 && text.contains("cannot resolve") && text.contains("--assume-lost"), "{text}");
+    let (code, text) = cluster.run(Some(id), &["recover", "--force", "--assume-lost"]);
+    assert_eq!(code, 0, "{text}");
+}
+
+#[tokio::test]
 async fn a_client_does_not_stay_with_a_node_that_has_never_served_it() {
     let mut cluster = Cluster::start(3).await;
     let (old, others) = (NodeId(1), [NodeId(2), NodeId(3)]);

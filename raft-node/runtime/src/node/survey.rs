@@ -55,8 +55,8 @@ struct Survey {
     answers: Vec<NodeStatus>,
     /// The answers of nodes with another founding id than the survivor's.
     foreign: Vec<NodeStatus>,
-    /// The nodes that are alive, and have not told their status, each with the reason.
-    refusals: BTreeMap<Target, String>,
+    /// The nodes that have not told their status although they are alive, or may be. Each comes with the reason.
+    refusals: BTreeMap<Target, (ConflictKind, String)>,
 }
 
 impl Survey {
@@ -71,7 +71,8 @@ impl Survey {
                     if is_foreign { &mut survey.foreign } else { &mut survey.answers }.push(*status);
                     survey.addresses.insert(id, address);
                 }
-                Probed::Refusal(why) => drop(survey.refusals.insert((id, address), why)),
+                Probed::Refusal(why) => drop(survey.refusals.insert((id, address), (ConflictKind::Refuses, why))),
+                Probed::NotAsked(why) => drop(survey.refusals.insert((id, address), (ConflictKind::CannotAsk, why))),
                 Probed::Silence => {}
             }
         }
@@ -126,8 +127,8 @@ impl Surveyor {
     }
 
     fn check_refusals(&self, survey: &Survey) -> Result<(), Conflict> {
-        let Some(((node, address), why)) = survey.refusals.first_key_value() else { return Ok(()) };
-        Err(Conflict::new(ConflictKind::Refuses, (*node, address), why, self.id, self.advice))
+        let Some(((node, address), (kind, why))) = survey.refusals.first_key_value() else { return Ok(()) };
+        Err(Conflict::new(*kind, (*node, address), why, self.id, self.advice))
     }
 
     fn conflict(&self, kind: ConflictKind, other: &NodeStatus, survey: &Survey) -> Conflict {

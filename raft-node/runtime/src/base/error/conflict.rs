@@ -29,7 +29,8 @@ pub enum ConflictKind {
     HasOriginal,
     /// It is alive, and has not told its status. As a rule, one of the two nodes refuses the other's certificate.
     Refuses,
-    /// Nothing: the node that was to be recovered or restored can call no other, as without a valid certificate.
+    /// Nothing: the node that was to be recovered or restored cannot call it. It lacks a valid certificate, or cannot
+    /// resolve the other's host name.
     CannotAsk,
 }
 
