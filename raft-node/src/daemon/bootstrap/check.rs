@@ -80,8 +80,7 @@ impl Report {
                     self.notes.push(format!("{} has data of raft-node, which were not read.", dir.display()));
                     let is_spent = data_dir::files_in(dir).join(layout::FORCED).exists();
                     if drop_in.forces_new_cluster && is_spent {
-                        self.notes
-                            .push("--force-new-cluster has acted already, so a start would ignore it.".to_owned());
+                        self.notes.push("--force-new-cluster is used up, so a start would ignore it.".to_owned());
                     }
                     identity.peers.len() > 1 && (!drop_in.forces_new_cluster || is_spent)
                 }
@@ -120,7 +119,10 @@ impl Report {
         let Some(Inspection { directory, is_running, v2_keys }) = self.take(inspected.with_context(unusable)) else {
             return drop_in.initial_peers.as_ref().is_ok_and(|others| !others.is_empty());
         };
-        let has_peers = !directory.is_alone() && !drop_in.forces_new_cluster;
+        let has_peers = !convert::begins_alone(&directory, drop_in);
+        if has_peers && drop_in.forces_new_cluster {
+            self.warnings.push(convert::FLAG_HAS_NO_EFFECT.to_owned());
+        }
         if has_snapshot && has_peers && !directory.is_fresh {
             self.notes.push(format!(
                 "{} belongs to one of several members. Stop them all, and make each a new data directory from a last \

@@ -29,6 +29,9 @@ const THROUGH_A_SNAPSHOT: &str = "run `etcdctl snapshot save FILE` against etcd,
     data directory aside, make a new one with `etcdutl snapshot restore FILE` and the member's --name, --data-dir, \
     --initial-cluster and --initial-advertise-peer-urls, and start this program on that";
 
+pub(super) const FLAG_HAS_NO_EFFECT: &str = "--force-new-cluster has no effect on a directory that was restored for \
+    several members: the member waits for the others. To begin alone, restore with an --initial-cluster of one";
+
 /// Shows how far a conversion has come.
 pub(crate) trait ShowProgress: Send + 'static {
     /// Runs `work`, which reads etcd's database or a snapshot from beginning to end.
@@ -127,6 +130,9 @@ pub(super) fn convert(mut config: NodeConfig, drop_in: &DropIn, progress: &impl 
     let v2_keys = if drop_in.leaves_out_v2_keys { V2Keys::LeaveOut } else { V2Keys::Refuse };
     let found = Directory::open(&dir, v2_keys).with_context(unusable)?;
     let Founders { address, others, schemes } = founders(&found, drop_in).with_context(unusable)?;
+    if drop_in.forces_new_cluster && !others.is_empty() {
+        tracing::warn!("{FLAG_HAS_NO_EFFECT}");
+    }
     let cluster_id = found.cluster_id;
     tracing::info!(dir = %dir.display(), "converting etcd's data");
     // Clients may know later revisions: those after the backup, or those of the other members.
@@ -176,9 +182,18 @@ pub(super) struct Founders {
     schemes: PeerSchemes,
 }
 
+/// Whether the converted member is the only one.
+///
+/// A restored directory of several members says what the operator wants now, and `--force-new-cluster` may be left over
+/// from the directory before. If the flag counted, this member and the other restored ones would serve separate clusters.
+pub(super) fn begins_alone(found: &Directory, drop_in: &DropIn) -> bool {
+    let is_restored = found.is_fresh && !found.own_urls.is_empty();
+    found.is_alone() || drop_in.forces_new_cluster && !is_restored
+}
+
 /// As in etcd, the directory says who the founders are, and not the flags. Only a lone member can be given another address.
 pub(super) fn founders(found: &Directory, drop_in: &DropIn) -> Result<Founders> {
-    if found.is_alone() || drop_in.forces_new_cluster {
+    if begins_alone(found, drop_in) {
         let stored = found.own_urls.first().and_then(|url| address_of(url).ok());
         let stays =
             stored.is_some_and(|it| drop_in.address == DEFAULT_ADDRESS || is_same_address(&it, &drop_in.address));

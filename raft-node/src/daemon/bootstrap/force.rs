@@ -60,8 +60,8 @@ pub(super) fn apply(config: &NodeConfig, is_first_start: bool) -> Result<()> {
         spend(&file).with_context(|| format!("cannot write {}", file.display()))?;
     }
     let what = match action {
-        Action::Ignore => "--force-new-cluster is ignored, because it has acted already",
-        Action::Spend | Action::Recover => "--force-new-cluster has acted, and later starts ignore it",
+        Action::Ignore => "--force-new-cluster is ignored, because an earlier start has used it up",
+        Action::Spend | Action::Recover => "--force-new-cluster is used up by this start, and later starts ignore it",
     };
     tracing::warn!("{what}. To force this member again, start it once without the flag, or delete {}", file.display());
     Ok(())

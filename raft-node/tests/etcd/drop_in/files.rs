@@ -298,10 +298,28 @@ async fn a_bumped_revision_is_raised_further_and_data_that_etcd_calls_corrupt_ar
     old.refuses(&folder, "", "the alarm CORRUPT").await;
 
     let beyond_the_clock = 1_i64 << 50;
-    restore(&folder, &format!("old.db --bump-revision {beyond_the_clock} --mark-compacted"), &member, &[&member, &old]);
-    let _ours = member.serve(&folder, "--force-new-cluster").await;
+    restore(&folder, &format!("old.db --bump-revision {beyond_the_clock} --mark-compacted"), &member, &[&member]);
+    let _ours = member.serve(&folder, "").await;
     assert!(member.has("a").await);
     assert!(member.api().put("b", "").await.unwrap() > beyond_the_clock + 1_000_000_000);
+}
+
+#[tokio::test]
+async fn a_force_flag_that_is_left_in_a_unit_does_not_split_restored_members() {
+    let (folder, [old, one, two]) = (Folder::new(), members());
+    let etcd = old.serve_etcd(&folder, "").await;
+    old.put("kept").await;
+    old.ctl(&folder, "snapshot save old.db").await;
+    terminate(etcd).await;
+    for member in [&one, &two] {
+        restore(&folder, "old.db", member, &[&one, &two]);
+    }
+    let first = one.start(&folder, "--force-new-cluster");
+    first.prints("--force-new-cluster has no effect").await;
+    let _two = two.serve(&folder, "").await;
+    one.ready().await;
+    one.put("shared").await;
+    assert!(two.has("kept").await && two.has("shared").await);
 }
 
 #[tokio::test]
