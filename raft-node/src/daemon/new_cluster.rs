@@ -68,11 +68,15 @@ pub(super) async fn requested(config: &NodeConfig, raft: &Raft) {
     let file = config.data_dir.join(NEW_CLUSTER);
     while raft.status().await.is_ok_and(|status| status.last_log.index == LogIndex::ZERO) {
         if file.exists() {
-            if config.initial_members.is_empty() {
-                tracing::warn!("{NEW_CLUSTER} is ignored: this node is no initial member, and waits to be added");
+            if !config.initial_members.is_empty() {
+                return tracing::info!("a new cluster is asked for: the node starts again, as an initial member");
+            }
+            tracing::warn!("{NEW_CLUSTER} is deleted: this node is no initial member, and waits to be added");
+            // A later start with other flags must not find a request that nobody means any more.
+            if let Err(error) = delete(&file) {
+                tracing::error!("{error:#}");
                 break;
             }
-            return tracing::info!("a new cluster is asked for: the node starts again, as an initial member");
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     }

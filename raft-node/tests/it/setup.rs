@@ -236,6 +236,9 @@ fn a_node_with_join_deletes_a_request_for_a_cluster_and_takes_none() {
     place.comes_to_say("status --config out/client/client.toml", "belongs to no cluster yet");
     place.says("new-cluster --config out/client/client.toml", 1, "no node is an initial member");
     assert!(!place.path("var/NEW_CLUSTER").exists());
+    place.says("new-cluster --config out/node-1/node.toml --data-dir var", 0, "Unless it was started to join");
+    eventually("the request is deleted", || (!place.path("var/NEW_CLUSTER").exists()).then_some(()));
+    place.comes_to_say("status --config out/client/client.toml", "belongs to no cluster yet");
 }
 
 /// Takes out of the folders from `init` what a file that was written by hand does not have.

@@ -41,7 +41,11 @@ pub(super) fn request(dir: &Path, json: bool) -> Result<Done> {
     let stated = raft_node_runtime::founding::stored(dir).with_context(|| format!("cannot read {}", dir.display()))?;
     ensure!(stated.id().is_none(), has_cluster(dir));
     // Before the request, upon which the node stops for a moment.
-    let next = if stopped::is_running(dir) { "The node runs, and now" } else { "Start the node: it" };
+    let next = if stopped::is_running(dir) {
+        "The node runs. Unless it was started to join a cluster, it now"
+    } else {
+        "Start the node: it"
+    };
     let file = dir.join(layout::NEW_CLUSTER);
     Bootstrap::write_request(dir).with_context(|| format!("cannot write {}", file.display()))?;
     let file = file.display().to_string();

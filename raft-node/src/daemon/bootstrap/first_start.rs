@@ -22,8 +22,6 @@ use crate::daemon::{layout, new_cluster, schemes, stopped};
 /// Whether the member with these settings is blank. One whose files cannot be read is not.
 pub(super) fn is_blank(config: &NodeConfig) -> bool {
     let dir = &config.data_dir;
-    // A member that repairs itself has an empty log, too. It keeps these two files.
-    let has_served = dir.join(layout::MEMBER).exists() || !founding::stored(dir).is_ok_and(|it| it.id().is_none());
     let is_unused = || -> Result<bool> {
         let store = stopped::store(config)?;
         if !new_cluster::has_log(config) {
@@ -35,7 +33,23 @@ pub(super) fn is_blank(config: &NodeConfig) -> bool {
         let has_voted = status.voted_for.is_some() && status.membership.voters() != [status.id];
         Ok(status.last_log.index == LogIndex::ZERO && !has_voted && survivor.shortfall().is_none())
     };
-    !has_served && is_unused().unwrap_or(false)
+    !has_served(dir) && is_unused().unwrap_or(false)
+}
+
+/// The identity that the flags give to an initial member.
+fn founder(drop_in: &DropIn, others: &[String]) -> Identity {
+    Identity::of_founder(&drop_in.address, others, &format!("token {}", drop_in.token))
+}
+
+/// Whether the member may bootstrap its cluster when it is asked to. Some start scripts say `existing` from the second
+/// start on, also to an initial member that still waits for the others.
+pub(super) fn is_initial_member(identity: &Identity, drop_in: &DropIn) -> bool {
+    !drop_in.joins || drop_in.initial_peers.as_ref().is_ok_and(|others| identity.is_like(&founder(drop_in, others)))
+}
+
+/// Whether the member in `dir` has been part of a cluster. One that repairs itself has an empty log, but keeps these files.
+pub(super) fn has_served(dir: &Path) -> bool {
+    dir.join(layout::MEMBER).exists() || !founding::stored(dir).is_ok_and(|it| it.id().is_none())
 }
 
 /// Joins a cluster or bootstraps one, and stores the identity that the member has there. `blank` is the identity that a
@@ -48,7 +62,7 @@ pub(super) async fn run(config: &NodeConfig, drop_in: &DropIn, blank: Option<Ide
     }
     layout::prepare(dir).map_err(|error| stopped::explain(config, error))?;
     let mut known = drop_in.initial_schemes.clone();
-    let founder = Identity::of_founder(&drop_in.address, others, &format!("token {}", drop_in.token));
+    let founder = founder(drop_in, others);
     let identity = if drop_in.joins {
         // Some start scripts say `existing` whenever there is a data directory. Initial members must then still listen.
         let unchanged = blank.as_ref().filter(|blank| blank.is_like(&founder));

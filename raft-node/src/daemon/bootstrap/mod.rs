@@ -104,7 +104,8 @@ pub(crate) async fn prepare(
     }
     member_names::note(identity.id, &config.name);
     config.join = !new_cluster::is_marked(&config.data_dir);
-    config.initial_members = if drop_in.joins { BTreeMap::new() } else { identity.peers.clone() };
+    let is_initial_member = first_start::is_initial_member(&identity, &drop_in);
+    config.initial_members = if is_initial_member { identity.peers.clone() } else { BTreeMap::new() };
     drop_in.has_begun_alone = identity.has_begun_alone;
     // etcd needs `--initial-advertise-peer-urls` only at the first start.
     if let Some(own) = identity.peers.get(&identity.id).filter(|_| drop_in.address == DEFAULT_ADDRESS) {

@@ -149,6 +149,18 @@ async fn a_forced_copy_from_before_the_cluster_grew_stops_the_later_members() {
 }
 
 #[tokio::test]
+async fn a_founder_that_is_restarted_with_the_state_existing_takes_a_request_for_a_cluster() {
+    let (folder, all @ [one, two, _]) = (Folder::new(), &members());
+    let founders = initial(&all.each_ref());
+    let waiting = one.start(&folder, &founders);
+    waiting.prints("raft-node new-cluster --data-dir").await;
+    terminate(waiting).await;
+    let _two = two.start(&folder, &founders);
+    let _one = one.start_as_asked(&folder, &joining(&all.each_ref())).await;
+    one.ready().await;
+}
+
+#[tokio::test]
 async fn force_new_cluster_is_refused_beside_a_majority() {
     let (folder, all @ [one, two, _]) = (Folder::new(), &members());
     let [first, _two, _three] = found(&folder, all).await;
