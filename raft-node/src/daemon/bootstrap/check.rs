@@ -9,7 +9,7 @@ use raft_node_cluster::monitoring::text::size;
 use raft_node_etcd::files::{Database, Directory, Error, FOLDER, Inspection, SNAP, WAL};
 
 use super::data_dir::{self, DataDir};
-use super::{convert, refusal};
+use super::{convert, first_start, refusal};
 use crate::daemon::certificates::Certificates;
 use crate::daemon::{layout, services, writable};
 
@@ -76,6 +76,14 @@ impl Report {
             match self.take(data_dir::classify(dir)) {
                 Some(DataDir::Empty) => self.check_first_start(dir, drop_in, has_snapshot),
                 Some(DataDir::OfEtcd) => self.check_conversion(&dir.join(FOLDER), drop_in, wal_dir, has_snapshot),
+                // Its start reads the flags anew.
+                Some(DataDir::OfMember { .. })
+                    if !drop_in.initial_names.is_empty() && !first_start::has_served(&data_dir::files_in(dir)) =>
+                {
+                    self.notes.push(format!("The member in {} has not served yet.", dir.display()));
+                    let others = drop_in.initial_peers.as_ref().map_err(|why| anyhow!("{why}"));
+                    self.take(others).is_some_and(|others| !others.is_empty())
+                }
                 Some(DataDir::OfMember { identity, .. }) => {
                     self.notes.push(format!("{} has data of raft-node, which were not read.", dir.display()));
                     let is_spent = data_dir::files_in(dir).join(layout::FORCED).exists();

@@ -52,6 +52,16 @@ async fn a_check_of_one_of_several_members_asks_for_a_snapshot_and_a_secret() {
     assert!(checked.status.success(), "{checked:?}");
 }
 
+#[tokio::test]
+async fn a_check_reads_the_flags_of_a_founder_that_has_not_served_yet() {
+    let (folder, [one, two, three]) = (Folder::new(), members());
+    let waiting = one.start(&folder, &initial(&[&one, &two]));
+    waiting.prints("raft-node new-cluster --data-dir").await;
+    terminate(waiting).await;
+    let without_it = one.flags(&initial(&[&two, &three]));
+    folder.says(&format!("etcd --check {without_it}"), 1, "lacks this member's name");
+}
+
 #[test]
 fn a_check_names_a_log_that_cannot_be_written_and_addresses_of_other_hosts() {
     let (folder, [member]) = (Folder::new(), members());
