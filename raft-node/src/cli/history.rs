@@ -105,13 +105,13 @@ async fn compact(client: &Client, oldest: Option<i64>) -> Result<String> {
     }
     match write(client, request::CompactAll).await {
         Ok(_) => Ok(format!("gave up all history; {FREED}")),
-        // Not every member is known to apply that command. Any other cause refuses the older command, too.
+        // The store cannot get the format for that command. Any other cause refuses the older command, too.
         Err(error) if matches!(error.downcast_ref(), Some(client::Error::BadRequest(_))) => {
             let revision = state(client).await?.revision;
             compact_before(client, revision).await?;
             Ok(format!(
                 "gave up the revisions before {revision}; {FREED}. To free what the last write has replaced or deleted, \
-                 repeat this when all members are running and upgraded"
+                 repeat this as an administrator, when all members are running and upgraded"
             ))
         }
         Err(error) => Err(error),

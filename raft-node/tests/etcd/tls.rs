@@ -258,6 +258,18 @@ async fn the_files_are_read_again_and_bad_ones_are_not_used() {
 }
 
 #[tokio::test]
+async fn only_the_compaction_of_an_administrator_switches_the_format() {
+    let secured = Secured::start("").await;
+    secured.folder.says("init client app --ca out/ca --like out/client/client.toml --out app", 0, "");
+    let compact = |owner: &str, expected| {
+        secured.folder.says(&format!("history compact --config {owner}/client.toml"), 0, expected);
+    };
+    compact("app", "repeat this as an administrator");
+    compact("out/client", "gave up all history");
+    compact("app", "gave up all history");
+}
+
+#[tokio::test]
 async fn a_certificate_without_a_name_is_served_only_where_access_is_empty() {
     Secured::start("").await.unnamed().put("a", "1").await.unwrap();
     for access in ["readers = [\"viewer\"]", "administrators = []"] {

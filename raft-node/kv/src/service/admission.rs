@@ -112,8 +112,8 @@ impl KvService {
         if let Some(decoded) = decoded.as_ref().filter(|_| is_client) {
             self.rules.check(name, decoded)?;
         }
-        if matches!(decoded, Some(Decoded::History(Command::CompactAll))) && !self.may_use_format_5() {
-            return Err(self.refusal_of_format_5());
+        if matches!(decoded, Some(Decoded::History(Command::CompactAll))) {
+            self.admit_format_5(name)?;
         }
         let stores_a_value = decoded.as_ref().is_some_and(Decoded::stores_a_value);
         let Progress { phase, has_alarm, .. } = self.progress();
@@ -148,12 +148,19 @@ impl KvService {
         Ok(Some(Caller::Certificate(name.to_owned())))
     }
 
-    /// To a client this looks like the refusal by a node that does not know the command.
-    fn refusal_of_format_5(&self) -> Response {
-        if self.leads() {
-            Response::BadRequest("this command needs history, and all members connected and upgraded".to_owned())
+    /// To a client a refusal looks like that by a node that does not know the command.
+    fn admit_format_5(&self, name: &str) -> Result<(), Response> {
+        // The first such command closes the way back to version 0.4.0.
+        let is_first = self.progress().marks.is_none();
+        if is_first && is_client(name) && self.rules.access.require(name, Right::Administer).is_err() {
+            return Err(Response::BadRequest("only an administrator may switch the store to format 5".to_owned()));
+        }
+        if self.may_use_format_5() {
+            Ok(())
+        } else if self.leads() {
+            Err(Response::BadRequest("this command needs history, and all members connected and upgraded".to_owned()))
         } else {
-            self.leader.failed(&RequestError::NotLeader { hint: *self.leaders.borrow() })
+            Err(self.leader.failed(&RequestError::NotLeader { hint: *self.leaders.borrow() }))
         }
     }
 
