@@ -227,7 +227,7 @@ fn root() -> PathBuf {
 /// Whether `package` or its tests need a crate with `part` in its name, with all features.
 fn depends_on(package: &str, part: &str) -> bool {
     let mut cargo = Command::new(env::var_os("CARGO").unwrap_or("cargo".into()));
-    cargo.current_dir(root()).args(["tree", "--offline", "--all-features", "--prefix", "none", "--package", package]);
+    cargo.current_dir(root()).args(["tree", "--locked", "--all-features", "--prefix", "none", "--package", package]);
     let output = cargo.output().unwrap();
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     let tree = String::from_utf8(output.stdout).unwrap();
