@@ -1,6 +1,7 @@
 //! The API beside the native protocol and the command line.
 
 use std::fs;
+use std::time::Duration;
 
 use raft_node_etcd_proto::etcdserverpb::{CompactionRequest, DeleteRangeRequest, LeaseTimeToLiveRequest, RangeRequest};
 use raft_node_etcd_proto::mvccpb::event::EventType;
@@ -42,7 +43,7 @@ async fn keys_are_counted_with_and_without_history() {
     assert!(Http::metric(metrics, "raft_store_size_bytes").await > Some(0));
     assert!(Http::send(metrics, "GET /", "").await.text().await.contains("4 keys, "));
     let table = nodes.folder.says("status", 0, "KEYS");
-    assert_eq!(table.lines().nth(1).unwrap().split_whitespace().nth_back(1), Some("4"), "{table}");
+    assert_eq!(table.lines().nth(1).unwrap().split_whitespace().nth_back(2), Some("4"), "{table}");
 
     native(&nodes, "history enable");
     nodes.serve(1, &port);
@@ -113,7 +114,9 @@ async fn both_ports_show_the_same_keys_and_changes() {
 #[tokio::test]
 async fn a_compaction_passes_the_last_delete_once_all_members_run_and_can_be_repeated() {
     let mut nodes = Nodes::start_with(3, STEADY).await;
-    nodes.cluster.kill(3).unwrap();
+    // The leader would count a killed node as connected until a timeout.
+    nodes.cluster.signal(3, Signal::TERM).unwrap();
+    nodes.cluster.wait(3, Duration::from_mins(1)).unwrap().expect("it ends");
     native(&nodes, "put key value");
     native(&nodes, "delete key");
     let compact =

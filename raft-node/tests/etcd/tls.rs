@@ -48,8 +48,9 @@ impl Secured {
         );
         let file = folder.path("out/node-1/node.toml");
         fs::write(&file, fs::read_to_string(&file).unwrap() + more).unwrap();
+        // The form with a client's file needs an administrator, and `more` may leave none.
+        folder.says("new-cluster --config out/node-1/node.toml", 0, "");
         let secured = Secured { node: folder.start("serve --config out/node-1/node.toml"), address, folder };
-        secured.folder.says("new-cluster --config out/client/client.toml --timeout 60s", 0, "");
         secured.admin().ready().await;
         secured
     }

@@ -296,9 +296,10 @@ fn init_refuses_bad_input_and_overwrites_nothing() {
 #[test]
 fn a_further_node_and_client_get_their_folders_and_status_says_who_can_stop() {
     let (place, ports) = Place::with_nodes(2);
-    let file = place.path("out/node-1/node.toml");
-    fs::write(&file, fs::read_to_string(&file).unwrap() + "[access]\nadministrators = ['ops']\nreaders = ['shop']\n")
-        .unwrap();
+    for file in ["out/node-1/node.toml", "out/node-2/node.toml"].map(|file| place.path(file)) {
+        let access = "[access]\nadministrators = ['ops']\nreaders = ['shop']\n";
+        fs::write(&file, fs::read_to_string(&file).unwrap() + access).unwrap();
+    }
     let address = format!("127.0.0.1:{}", free_port());
     let like = "--like out/node-1/node.toml --out node-3";
     place.says("cert ca --cluster prod --out other", 0, "");

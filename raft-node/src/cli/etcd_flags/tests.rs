@@ -101,14 +101,17 @@ fn peers_are_served_at_each_url_and_dialled_at_their_first() {
 
 #[test]
 fn odd_values_with_which_etcd_starts_are_taken() {
-    let expected = format!("{:?}", parse("", "").unwrap().config);
-    for line in [
-        "--initial-advertise-peer-urls http://0.0.0.0:2380 --initial-cluster default=http://0.0.0.0:2380",
-        "--auth-token-ttl 0 --bcrypt-cost 0",
-        "--election-timeout 1000.0 --max-request-bytes 0x180000",
-        "--auto-compaction-mode revision --auto-compaction-retention 5m",
+    let settings = |line| format!("{:?}", parse(line, "").unwrap().config);
+    for (line, plain) in [
+        (
+            "--name m --initial-advertise-peer-urls http://0.0.0.0:2380 --initial-cluster m=http://0.0.0.0:2380",
+            "--name m --initial-cluster m=http://localhost:2380",
+        ),
+        ("--auth-token-ttl 0 --bcrypt-cost 0", ""),
+        ("--election-timeout 1000.0 --max-request-bytes 0x180000", ""),
+        ("--auto-compaction-mode revision --auto-compaction-retention 5m", ""),
     ] {
-        assert_eq!(format!("{:?}", parse(line, "").unwrap().config), expected, "{line}");
+        assert_eq!(settings(line), settings(plain), "{line}");
     }
     let dialled = parse("--initial-cluster default=http://0.0.0.0:2380,b=http://b:2380", "");
     assert!(dialled.unwrap_err().contains("where the others reach this node"));
