@@ -127,7 +127,9 @@ async fn assert_moves_to_tcp(mut one: Node, mut two: Node, mut is_lost: impl FnM
             while one.inbox.try_recv().is_ok() || two.inbox.try_recv().is_ok() {}
         }
     };
-    soon("the move to TCP", moved).await;
+    // Congestion control keeps the loss of a rate limit near the threshold, so it is chance when three periods in a row
+    // are bad. The mean wait is about 15 s.
+    tokio::time::timeout(Duration::from_mins(5), moved).await.expect("the move to TCP");
     let large = append(1, 2, 1, 1 << 20);
     one.send(large.clone());
     while !matches!(two.next().await, Inbound::Messages { messages, .. } if messages.contains(&large)) {}
