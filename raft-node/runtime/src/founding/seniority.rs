@@ -18,6 +18,7 @@ const REPORTED_WITHIN: Duration = Duration::from_secs(2);
 #[derive(Debug)]
 pub(crate) struct Seniority {
     started: Instant,
+    last_observed: Instant,
     service: Option<Service>,
     has_leader: bool,
 }
@@ -33,16 +34,17 @@ struct Service {
 
 impl Seniority {
     pub(crate) fn new(started: Instant) -> Self {
-        Seniority { started, service: None, has_leader: false }
+        Seniority { started, last_observed: started, service: None, has_leader: false }
     }
 
     /// Takes in since when the node has had its leader, if it has one, and the longest time that a peer has `reported`.
     pub(crate) fn observe(&mut self, now: Instant, led_since: Option<Instant>, reported: Duration) {
         self.has_leader = led_since.is_some();
+        let was_paused = now - std::mem::replace(&mut self.last_observed, now) > LONGEST_ELECTION;
         let was_interrupted = self.service.take_if(|service| now - service.last_led > LONGEST_ELECTION).is_some();
         let Some(since) = led_since else { return };
         // A process that was paused has not seen whether it had a leader.
-        let since = if was_interrupted { now } else { since };
+        let since = if was_paused || was_interrupted { now } else { since };
         let service = self.service.get_or_insert(Service { first_led: since, last_led: since, served: Duration::ZERO });
         service.served = service.served.saturating_add(now - service.last_led).max(reported);
         service.last_led = now;
@@ -87,5 +89,16 @@ mod tests {
         assert_eq!(observe(60, Some(13), 0), None, "it was paused");
         assert_eq!(observe(62, Some(13), 0), Some(2));
         assert_eq!(observe(80, None, 0), Some(0));
+    }
+
+    #[test]
+    fn a_pause_just_after_the_first_election_is_no_service() {
+        let (start, seconds) = (Instant::now(), Duration::from_secs);
+        let mut seniority = Seniority::new(start);
+        seniority.observe(start, None, Duration::ZERO);
+        for second in [60, 62] {
+            seniority.observe(start + seconds(second), Some(start + seconds(1)), Duration::ZERO);
+        }
+        assert_eq!(seniority.stated(start + seconds(62)), Some(seconds(2)));
     }
 }
