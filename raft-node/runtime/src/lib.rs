@@ -52,6 +52,7 @@ pub use node::builder::Builder;
 pub use node::node_builder::NodeBuilder;
 pub use node::recover::Survivor;
 pub use node::shortfall::Shortfall;
+pub use node::stopped::StoredLog;
 pub use node_handle::Node;
 pub use node_handle::group_options::GroupOptions;
 pub use peers::status::{Refusal, Standing};

@@ -601,7 +601,7 @@ fn damaged_file(error: &SnapshotFileError) -> Option<&Path> {
 }
 
 /// The last entry that the machine has applied, and the membership as of that entry.
-fn state_of(
+pub(crate) fn state_of(
     applied: LogIndex,
     log: &RecoveredLog,
     restored: Option<&SnapshotMeta>,

@@ -11,6 +11,7 @@ use std::path::{Path, PathBuf};
 
 use raft_core::{GroupId, LogId, LogIndex, Membership, NodeId, SnapshotMeta, Term};
 
+pub(super) use self::running::save_view;
 use crate::base::error::SnapshotFileError;
 use crate::base::view::View;
 use crate::event_loop::open;
@@ -29,7 +30,7 @@ pub struct Backup {
     /// Size of the file, in bytes.
     pub bytes: u64,
     /// The node may have had later commands. Only for a backup that [`back_up`](crate::back_up) has just copied from the
-    /// directory of a node whose log it cannot read.
+    /// directory of a node whose log it cannot read. Also for one that was made from a stopped group, without a quorum.
     pub may_be_stale: bool,
 }
 

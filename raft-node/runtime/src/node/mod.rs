@@ -11,4 +11,5 @@ mod refound;
 pub(crate) mod restore;
 mod scrub;
 pub(crate) mod shortfall;
+pub(crate) mod stopped;
 pub(crate) mod survey;

@@ -4,20 +4,20 @@ use std::io;
 use std::path::Path;
 use std::time::SystemTime;
 
-use raft_core::{Config, GroupId, LogId, LogIndex, Raft as Core, SnapshotMeta, Term};
-use raft_node_api::{Replies, StateMachine};
-use raft_storage::StorageError;
+use raft_core::{GroupId, LogId, LogIndex, SnapshotMeta, Term};
+use raft_node_api::StateMachine;
 
 use super::backup::Backup;
+use super::stopped::{Prepared, apply_up_to, cut, prepare};
 use crate::base::error::{GroupError, SnapshotFileError, StartError};
 use crate::base::raise::{self, Raise};
-use crate::event_loop::open::{self, Tools, Wanted};
+use crate::event_loop::open::{self, Tools};
 use crate::event_loop::seed;
 use crate::node_handle::Node;
 use crate::peers::member;
 use crate::snapshot::directory::Directory;
 use crate::snapshot::file::FileReader;
-use crate::workers::chores::{Chore, Found};
+use crate::workers::chores::Chore;
 
 impl Node {
     /// Founds the group `new` on this node's disk, with the state in a [backup](crate::Raft::back_up) of any group.
@@ -90,41 +90,13 @@ fn restore(tools: &Tools, new: GroupId, backup: &Path) -> Result<Backup, StartEr
 }
 
 fn recover<M: StateMachine>(tools: &Tools, old: GroupId, mut machine: M, new: GroupId) -> Result<Backup, GroupError> {
-    let Found { log, founders, .. } = tools.chore(old, Chore::Inspect)?;
-    if log.last_index == LogIndex::ZERO {
-        return Err(GroupError::Unknown { group: old });
-    }
-    let directory = open::open_settled(tools, old, &log)?;
-    let restored = open::restore(&mut machine, &log, directory.as_deref(), Wanted::AllThereIs, &tools.call_off)?;
-    let recovered = log.into_recovered(member::founders(&founders, &tools.configured), machine.applied(), restored);
-    // The core checks the state against the log, and finds where both together end.
-    let status = Core::new(Config::new(tools.id, 0), recovered, tools.now()).map_err(StartError::from)?.status();
+    let Prepared { status, .. } = prepare(tools, old, &mut machine)?;
     let last = status.last_log;
     apply_up_to(tools, old, &mut machine, last.index)?;
-    let cut = machine.cut().map_err(|error| StartError::StateMachine(error.into()))?;
-    let cut = cut.ok_or_else(|| StartError::Restore("it takes no snapshots".into()))?;
+    let cut = cut(&mut machine)?;
     let state = |out: &mut dyn io::Write| cut.write_to(&mut tools.call_off.watch(out));
     let bytes = found(tools, new, status.current_term, last.index, state)?;
     Ok(Backup { last, bytes, may_be_stale: false })
-}
-
-fn apply_up_to(
-    tools: &Tools,
-    group: GroupId,
-    machine: &mut impl StateMachine,
-    last: LogIndex,
-) -> Result<(), StartError> {
-    let mut applied = machine.applied();
-    while applied < last {
-        if tools.call_off.is_called() {
-            return Err(StartError::Died);
-        }
-        let first = applied.next();
-        let entries = tools.chore(group, |answer| Chore::Read(first, answer))?;
-        applied = entries.last_index().ok_or(StorageError::Gap { group, expected: first, found: LogIndex::ZERO })?;
-        machine.apply(&entries, &mut Replies::new(false)).map_err(|error| StartError::StateMachine(error.into()))?;
-    }
-    Ok(())
 }
 
 /// Makes this node the only voter of a `group` that begins with the `state` of a group which had reached this `term` and

@@ -27,7 +27,7 @@ impl Raft {
         let to = to.as_ref().to_owned();
         self.read(Bytes::new(), Consistency::Linearizable).await.map_err(BackupError::Unconfirmed)?;
         let view = self.view().await?;
-        match tokio::task::spawn_blocking(move || save(view, &to)).await {
+        match tokio::task::spawn_blocking(move || save_view(view, &to)).await {
             Ok(saved) => Ok(saved?),
             Err(error) if error.is_panic() => Err(SnapshotError::Failed(error.to_string()).into()),
             Err(_) => Err(SnapshotError::ShuttingDown.into()),
@@ -35,7 +35,7 @@ impl Raft {
     }
 }
 
-fn save(view: View, to: &Path) -> Result<Backup, SnapshotFileError> {
+pub(crate) fn save_view(view: View, to: &Path) -> Result<Backup, SnapshotFileError> {
     let unwritten = |source| SnapshotFileError::Io { path: to.to_owned(), source };
     let new = NewBackup::create(to)?;
     new.fill(None, |out| write_backup(view, out)).map_err(unwritten)?;
