@@ -236,6 +236,16 @@ impl<A: Tested> TestCluster<A> {
         self.network.set_isolated(id, false);
     }
 
+    /// Drops all packets between two nodes, until [`restore_link`](Self::restore_link). Both still reach the others.
+    pub fn cut_link(&self, one: NodeId, other: NodeId) {
+        self.network.set_cut(one, other, true);
+    }
+
+    /// Lets packets pass between two nodes again.
+    pub fn restore_link(&self, one: NodeId, other: NodeId) {
+        self.network.set_cut(one, other, false);
+    }
+
     /// Stops a node without a word to the others, as if its process was killed. Its directory stays.
     ///
     /// # Errors

@@ -32,6 +32,8 @@ struct Links {
     /// The node that each port belongs to.
     owners: HashMap<u16, NodeId>,
     isolated: BTreeSet<NodeId>,
+    /// The pairs of nodes that cannot reach each other, each in both orders.
+    cut: BTreeSet<(NodeId, NodeId)>,
     /// The clients that are cut off, by their ports. Each is kept, so that the system gives its port to nobody else.
     isolated_clients: HashMap<u16, Client>,
 }
@@ -39,8 +41,8 @@ struct Links {
 impl Links {
     /// Where `node` listens, if packets may pass between it and `other`.
     fn open(&self, node: NodeId, other: SocketAddr) -> Option<SocketAddr> {
-        let ends = [Some(&node), self.owners.get(&other.port())];
-        let is_cut = ends.into_iter().flatten().any(|end| self.isolated.contains(end));
+        let is_cut_off = |peer: &NodeId| self.isolated.contains(peer) || self.cut.contains(&(node, *peer));
+        let is_cut = self.isolated.contains(&node) || self.owners.get(&other.port()).is_some_and(is_cut_off);
         let is_isolated_client = self.isolated_clients.contains_key(&other.port());
         self.listening.get(&node).copied().filter(|_| !is_cut && !is_isolated_client)
     }
@@ -84,6 +86,17 @@ impl Network {
             isolated.insert(node);
         } else {
             isolated.remove(&node);
+        }
+    }
+
+    pub(super) fn set_cut(&self, one: NodeId, other: NodeId, is_cut: bool) {
+        let cut = &mut self.links.lock().cut;
+        for pair in [(one, other), (other, one)] {
+            if is_cut {
+                cut.insert(pair);
+            } else {
+                cut.remove(&pair);
+            }
         }
     }
 
