@@ -44,6 +44,13 @@ impl<A: Application> GroupService for ReplicaService<A> {
         if matches!(request, Request::Backup { .. }) && ClientConnection::node_named(caller).is_some() {
             return Ok(self.backups.handle(&self.router.raft, caller, request));
         }
+        if let Request::Read { query, .. } = request
+            && let Some(answer) = self.shared.peer_queries.get()
+            && ClientConnection::node_named(caller).is_some()
+            && let Some(response) = answer(query)
+        {
+            return Ok(Some(response));
+        }
         Ok(peer_changes::answer(&self.shared, caller, request))
     }
 

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
 
+use raft_node_cluster::node::FutureResponse;
 use raft_node_cluster::status::{APP_REQUIRED_VERSION, APP_REQUIRES_TIME, APP_USES_TIME, APP_VERSION};
 
 use super::checksums::Checksums;
@@ -17,6 +18,8 @@ pub(super) const RESTORING: &str = "app.restoring";
 /// The CRC-32C of the address that a node tells the others, if it tells one. A status has only numbers for counters.
 pub(super) const OWN_ADDRESS: &str = "address.own_crc32c";
 
+type PeerQueries = Box<dyn Fn(&[u8]) -> Option<FutureResponse> + Send + Sync>;
+
 pub(super) struct Shared {
     /// Of the application.
     version: u32,
@@ -28,6 +31,8 @@ pub(super) struct Shared {
     pub(super) readers: Arc<Readers>,
     /// This node's entry among its `peers`, which it tells the others.
     pub(super) own_address: OnceLock<String>,
+    /// In a home group: see [`Groups::answer_peers_with`](crate::groups::Groups::answer_peers_with).
+    pub(super) peer_queries: OnceLock<PeerQueries>,
 }
 
 impl Shared {
@@ -41,6 +46,7 @@ impl Shared {
             work: LongWork::default(),
             readers: Readers::new().into(),
             own_address: OnceLock::new(),
+            peer_queries: OnceLock::new(),
         }
     }
 

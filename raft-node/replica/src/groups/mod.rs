@@ -15,7 +15,7 @@ use parking_lot::Mutex;
 use raft_core::{Config, GroupId, NodeId};
 use raft_node_api::StateMachine;
 use raft_node_api::protocol::{Request, Response};
-use raft_node_cluster::node::ClusterNode;
+use raft_node_cluster::node::{ClusterNode, FutureResponse};
 use raft_node_cluster::route::Router;
 use raft_node_cluster::trouble::FailureKind;
 use raft_node_runtime::{Fatal, GroupError, GroupOptions, StartError};
@@ -130,6 +130,12 @@ impl<A: Replicated> Groups<A> {
         self.host().resolve_with(resolve);
     }
 
+    /// Lets `answer` take the queries that other nodes send to the home group. It is called on the thread of the node's
+    /// loop, so it must return at once. Only the first call has an effect.
+    pub fn answer_peers_with(&self, answer: impl Fn(&[u8]) -> Option<FutureResponse> + Send + Sync + 'static) {
+        self.0.home.shared.peer_queries.get_or_init(|| Box::new(answer));
+    }
+
     /// See [`Router::set_detour`].
     pub fn set_detour(&self, copy: &Replica<A>, nodes: impl Fn() -> Vec<NodeId> + Send + Sync + 'static) {
         copy.node.router.set_detour(nodes);
@@ -210,9 +216,17 @@ impl<A: Replicated> Groups<A> {
         let unfinished =
             blocking(move || Folder::all_unfinished(&dir).map_err(|source| StartError::data_dir(&dir, source)));
         for group in unfinished.await? {
-            self.claim(group).await?;
+            self.tidy(group).await?;
         }
         Ok(())
+    }
+
+    /// Finishes an interrupted deletion of a group, and removes its folder if it has never got a log.
+    ///
+    /// # Errors
+    /// The group is open, or the files cannot be removed.
+    pub async fn tidy(&self, group: GroupId) -> Result<(), GroupError> {
+        self.claim(group).await.map(drop)
     }
 
     /// Also settles a creation or a deletion that was interrupted.
