@@ -17,6 +17,8 @@ pub enum FailureKind {
     CannotOpen,
     /// The node's disk should have the copy, and does not.
     Missing,
+    /// A recovery has set the copy aside, and has not reached the map.
+    SetAside,
 }
 
 impl fmt::Display for FailureKind {
@@ -27,6 +29,7 @@ impl fmt::Display for FailureKind {
             FailureKind::Stopped(index) => write!(f, "its copy has failed after index {index}"),
             FailureKind::CannotOpen => f.write_str("its copy cannot be opened"),
             FailureKind::Missing => f.write_str("its copy is missing, because the disk was reverted"),
+            FailureKind::SetAside => f.write_str("an interrupted recovery has set its copy aside"),
         }
     }
 }
@@ -35,11 +38,15 @@ impl fmt::Display for FailureKind {
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Trouble {
-    /// The node is in touch with no majority of the shard's voters.
+    /// All voters of the shard have lost their copies.
+    NoCopies,
+    /// No majority of the shard's voters runs and is in touch with the node.
     NoMajority {
-        /// The voters that it is not in touch with.
+        /// The voters that it is not in touch with, or whose copies have failed or are lost.
         missing: Vec<NodeId>,
     },
+    /// The node keeps its copy closed, because the home group has not confirmed the node's map since its start.
+    NoMap,
     /// The node's copy has known no leader for several election timeouts.
     NoLeader,
     /// The node's copy has stopped, or cannot be opened, for this reason. The reason may quote the application's data.
@@ -48,7 +55,7 @@ pub enum Trouble {
     DamagedSnapshot(String),
     /// The shard serves, with fewer voters than it should have.
     TooFewCopies {
-        /// The voters that the node is in touch with, itself included.
+        /// The voters whose copies run, and that the node is in touch with, itself included.
         running: usize,
         /// The copies that the map asks for.
         wanted: usize,
@@ -67,8 +74,10 @@ pub enum Trouble {
 impl Trouble {
     /// All values of [`kind`](Self::kind), the worst first.
     #[doc(hidden)]
-    pub const KINDS: [&str; 8] = [
+    pub const KINDS: [&str; 10] = [
+        "no_copies",
         "no_majority",
+        "no_map",
         "no_leader",
         "failed",
         "damaged_snapshot",
@@ -82,14 +91,16 @@ impl Trouble {
     #[doc(hidden)]
     pub fn rank(&self) -> usize {
         match self {
-            Trouble::NoMajority { .. } => 0,
-            Trouble::NoLeader => 1,
-            Trouble::Failed(_) => 2,
-            Trouble::DamagedSnapshot(_) => 3,
-            Trouble::TooFewCopies { .. } => 4,
-            Trouble::StuckMove { .. } => 5,
-            Trouble::Unlisted => 6,
-            Trouble::SetAside => 7,
+            Trouble::NoCopies => 0,
+            Trouble::NoMajority { .. } => 1,
+            Trouble::NoMap => 2,
+            Trouble::NoLeader => 3,
+            Trouble::Failed(_) => 4,
+            Trouble::DamagedSnapshot(_) => 5,
+            Trouble::TooFewCopies { .. } => 6,
+            Trouble::StuckMove { .. } => 7,
+            Trouble::Unlisted => 8,
+            Trouble::SetAside => 9,
         }
     }
 
@@ -100,33 +111,47 @@ impl Trouble {
 
     /// Whether the shard takes no commands, as far as this node can tell.
     pub fn is_outage(&self) -> bool {
-        matches!(self, Trouble::NoMajority { .. } | Trouble::NoLeader)
+        matches!(self, Trouble::NoCopies | Trouble::NoMajority { .. } | Trouble::NoLeader)
     }
 
-    /// Whether it concerns the node's own copy. Other nodes do not know of such a trouble.
+    /// Whether it concerns the node's own copy. Other nodes do not list such a trouble.
     #[doc(hidden)]
     pub fn is_local(&self) -> bool {
-        !matches!(self, Trouble::NoMajority { .. } | Trouble::TooFewCopies { .. } | Trouble::StuckMove { .. })
+        !matches!(
+            self,
+            Trouble::NoCopies | Trouble::NoMajority { .. } | Trouble::TooFewCopies { .. } | Trouble::StuckMove { .. }
+        )
     }
 
     /// What an operator can do. Calls stand between backticks.
     pub fn remedy(&self) -> &'static str {
         match self {
-            Trouble::NoMajority { .. } => {
-                "Start those nodes, or check the network. Only if their disks are lost for good, call `Shards::recover`."
+            Trouble::NoCopies => {
+                "Bring the shard back from a backup with `Shards::restore_shard`, or without its data with \
+                 `Shards::begin_empty`."
             }
-            Trouble::NoLeader => "See what the nodes with its other copies say.",
+            Trouble::NoMajority { .. } => {
+                "Start those nodes, check the network, and see the troubles that those nodes list. Only if their copies are \
+                 lost for good, call `Shards::recover` at a node with a copy, or `Shards::restore_shard` if none is left."
+            }
+            Trouble::NoMap => {
+                "Start a majority of all nodes, or check the network. If this node was removed, stop it. If most nodes are \
+                 lost for good, `Shards::back_up_local_copies` saves its copies."
+            }
+            Trouble::NoLeader => "See the troubles that the nodes with its other copies list.",
             Trouble::Failed(_) | Trouble::DamagedSnapshot(_) => {
-                "Mend the cause. Then call `Shards::repair_copy` at this node, which rebuilds the copy from the others."
+                "Fix the cause. Then call `Shards::repair_copy` at this node, which rebuilds the copy from the others. If the \
+                 shard has no majority without this copy, restart the node instead."
             }
             Trouble::TooFewCopies { .. } => {
-                "Start the nodes that are down. For a lost one, call `Shards::replace_node`."
+                "Start the nodes that are down, and see the troubles that the others list. For a lost node, call \
+                 `Shards::replace_node`."
             }
             Trouble::StuckMove { .. } => {
                 "Check that these nodes run and have free space, or choose another with `Shards::move_copy`."
             }
             Trouble::Unlisted => {
-                "The map may be older than the copy. Keep the files until you know where they are from."
+                "`Shards::recover` at this node enters the copy into the map, and `Shards::delete` deletes the shard."
             }
             Trouble::SetAside => {
                 "It may hold commands that the recovery has lost. `Shards::discard_older_copies` at this node deletes it."
@@ -140,6 +165,8 @@ impl fmt::Display for Trouble {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let list = |nodes: &[NodeId]| nodes.iter().map(NodeId::to_string).collect::<Vec<_>>().join(", ");
         match self {
+            Trouble::NoCopies => f.write_str("has lost all its copies"),
+            Trouble::NoMap => f.write_str("is closed at this node, until the home group confirms the node's map"),
             Trouble::NoMajority { missing } => write!(f, "has no majority without the nodes {}", list(missing)),
             Trouble::NoLeader => f.write_str("has no leader"),
             Trouble::Failed(why) => write!(f, "has stopped at this node: {why}"),

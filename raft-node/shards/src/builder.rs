@@ -8,7 +8,7 @@ use raft_node_api::{MemberInfo, ShardId};
 use raft_node_replica::groups::{GroupSettings, Groups, Opener};
 use raft_node_replica::{App, AppError, Call, DiskApp, OnDisk, Queries, Replica, ReplicaBuilder, Replicated};
 use raft_node_runtime::{GroupError, StartError, Survivor};
-use tokio::sync::watch;
+use tokio::sync::{Mutex, watch};
 
 use crate::copies::Copies;
 use crate::follow::Follower;
@@ -161,6 +161,7 @@ impl<A: Replicated> Rest<A> {
             answers_queries: self.answers_queries,
             copies: Copies::new(),
             known: watch::Sender::default(),
+            scratch: Mutex::default(),
         });
         let resolver = Resolver::new(host.clone());
         host.groups.resolve_with(move |_, request| resolver.resolve(request));

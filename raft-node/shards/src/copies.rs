@@ -1,6 +1,7 @@
 //! The copies that this node has, and their state.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use raft_core::GroupId;
 use raft_node_api::ShardId;
@@ -21,53 +22,68 @@ pub(crate) enum CopyState<A> {
 pub(crate) type States<A> = BTreeMap<(ShardId, u32), CopyState<A>>;
 
 /// Only the keeper of a shard changes the states of that shard's copies.
-pub(crate) struct Copies<A>(watch::Sender<States<A>>);
+pub(crate) struct Copies<A> {
+    states: watch::Sender<States<A>>,
+    /// Whether the copies on the disk have been entered since the node's start.
+    is_listed: AtomicBool,
+}
 
 impl<A> Copies<A> {
     pub(crate) fn new() -> Self {
-        Copies(watch::Sender::default())
+        Copies { states: watch::Sender::default(), is_listed: AtomicBool::new(false) }
+    }
+
+    /// Enters the copies that the node has found on its disk.
+    pub(crate) fn list(&self, stored: &[(ShardId, u32)]) {
+        self.states.send_modify(|states| states.extend(stored.iter().map(|key| (*key, CopyState::Opening))));
+        self.is_listed.store(true, Ordering::Release);
     }
 
     pub(crate) fn watch(&self) -> watch::Receiver<States<A>> {
-        self.0.subscribe()
+        self.states.subscribe()
     }
 
     /// The copy of a shard that is open, with its generation. There is at most one.
     pub(crate) fn get(&self, shard: ShardId) -> Option<(u32, Replica<A>)> {
-        self.0.borrow().range((shard, 0)..=(shard, u32::MAX)).find_map(|((_, generation), state)| match state {
+        self.states.borrow().range((shard, 0)..=(shard, u32::MAX)).find_map(|((_, generation), state)| match state {
             CopyState::Open(replica) => Some((*generation, replica.clone())),
             _ => None,
         })
     }
 
+    pub(crate) fn state(&self, shard: ShardId, generation: u32) -> Option<CopyState<A>> {
+        self.states.borrow().get(&(shard, generation)).cloned()
+    }
+
+    /// Whether the node may have such a copy, and cannot tell its state yet.
     pub(crate) fn is_opening(&self, shard: ShardId, generation: u32) -> bool {
-        matches!(self.0.borrow().get(&(shard, generation)), Some(CopyState::Opening))
+        !self.is_listed.load(Ordering::Acquire)
+            || matches!(self.states.borrow().get(&(shard, generation)), Some(CopyState::Opening))
     }
 
     pub(crate) fn all(&self) -> Vec<(GroupId, CopyState<A>)> {
-        self.0.borrow().iter().map(|((shard, generation), state)| (shard.group(*generation), state.clone())).collect()
+        self.states
+            .borrow()
+            .iter()
+            .map(|((shard, generation), state)| (shard.group(*generation), state.clone()))
+            .collect()
     }
 
     pub(crate) fn set(&self, shard: ShardId, generation: u32, state: CopyState<A>) {
-        self.0.send_modify(|states| drop(states.insert((shard, generation), state)));
+        self.states.send_modify(|states| drop(states.insert((shard, generation), state)));
     }
 
     /// Notes that a copy is being opened. One that has failed before counts as failed until it is open.
     pub(crate) fn begin(&self, shard: ShardId, generation: u32) {
-        self.0.send_modify(|states| _ = states.entry((shard, generation)).or_insert(CopyState::Opening));
+        self.states.send_modify(|states| _ = states.entry((shard, generation)).or_insert(CopyState::Opening));
     }
 
     pub(crate) fn generations(&self, shard: ShardId) -> BTreeSet<u32> {
-        self.0.borrow().range((shard, 0)..=(shard, u32::MAX)).map(|((_, generation), _)| *generation).collect()
+        self.states.borrow().range((shard, 0)..=(shard, u32::MAX)).map(|((_, generation), _)| *generation).collect()
     }
 
     pub(crate) fn remove(&self, shard: ShardId, generation: u32) {
-        self.0.send_if_modified(|states| states.remove(&(shard, generation)).is_some());
-    }
-
-    /// Forgets all copies of a shard.
-    pub(crate) fn clear(&self, shard: ShardId) {
-        self.0.send_modify(|states| states.extract_if((shard, 0)..=(shard, u32::MAX), |_, _| true).for_each(drop));
+        self.states.send_if_modified(|states| states.remove(&(shard, generation)).is_some());
     }
 }
 

@@ -1,5 +1,6 @@
 //! The handle through which a program uses its node.
 
+use std::collections::BTreeSet;
 use std::fmt;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -29,9 +30,17 @@ pub struct Shards<A> {
     findings: Arc<parking_lot::Mutex<Findings>>,
     /// For the shards that have no copy here.
     remote: Remote<(), ()>,
-    /// Locked while a new shard is placed, so that each choice knows the earlier ones. It has the time until which
-    /// [`create`](Self::create) waits for members that are not in the map yet.
-    pub(crate) creating: Arc<Mutex<Option<Instant>>>,
+    /// Locked while a new shard is placed, so that each choice knows the earlier ones.
+    pub(crate) placing: Arc<Mutex<Placing>>,
+}
+
+/// What the placement of a shard keeps for the next one.
+#[derive(Default)]
+pub(crate) struct Placing {
+    /// Until when [`create`](Shards::create) waits for members that are not in the map yet.
+    pub(crate) late_members_end: Option<Instant>,
+    /// The nodes that have not answered. They are asked again once they are connected.
+    pub(crate) silent: BTreeSet<NodeId>,
 }
 
 impl<A: Replicated> Shards<A> {
@@ -39,7 +48,7 @@ impl<A: Replicated> Shards<A> {
         let remote =
             Remote::of_node(host.groups.home_router().forwarder.clone(), host.home.raft().group(), host.timeout());
         let findings = troubles::watch(host.clone(), &follower);
-        Shards { host, follower, findings, remote, creating: Arc::default() }
+        Shards { host, follower, findings, remote, placing: Arc::default() }
     }
 
     /// The id of this node.
@@ -76,8 +85,8 @@ impl<A: Replicated> Shards<A> {
         Ok(Placement::of(&*self.host.newest_map().await?))
     }
 
-    /// What this node found wrong with shards at its last check, the worst first. It checks once a second, and asks no other
-    /// node. Some troubles concern its own copies, so ask every node.
+    /// What this node found wrong with shards at its last check, the worst first. It checks once a second. Some
+    /// troubles concern its own copies, so ask every node.
     pub fn troubles(&self) -> Vec<(ShardId, Trouble)> {
         self.findings.lock().troubles.clone()
     }
@@ -116,7 +125,7 @@ impl<A> Clone for Shards<A> {
             follower: self.follower.clone(),
             findings: self.findings.clone(),
             remote: self.remote.clone(),
-            creating: self.creating.clone(),
+            placing: self.placing.clone(),
         }
     }
 }

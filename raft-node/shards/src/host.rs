@@ -4,12 +4,13 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use raft_core::NodeId;
+use raft_core::{GroupId, NodeId};
 use raft_net::Reports;
 use raft_node_api::ShardId;
 use raft_node_replica::groups::{Groups, Opener};
 use raft_node_replica::{Replica, ReplicaError, Replicated};
-use tokio::sync::watch;
+use raft_node_runtime::GroupError;
+use tokio::sync::{Mutex, watch};
 
 use crate::copies::Copies;
 use crate::map::{Command, Map};
@@ -18,23 +19,13 @@ use crate::steps::Own;
 /// Makes the application of a copy.
 pub(crate) type Open<A> = Box<dyn Fn(ShardId) -> Opener<A> + Send + Sync>;
 
-/// How far a node can trust its map. After a start it applies the map's log again, and so sees old maps.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Phase {
-    /// No copy serves yet, since its shard may have been recovered or deleted while the node was away.
-    #[default]
-    Starting,
-    /// The home group has not answered in time. The copies on the disk serve, and none is made or removed.
-    Unconfirmed,
-    /// The map is at least as new as it was at the node's start.
-    Confirmed,
-}
-
 /// The map as this node has applied it.
 #[derive(Clone, Default)]
 pub(crate) struct Known {
     pub(crate) map: Arc<Map>,
-    pub(crate) phase: Phase,
+    /// Whether the map is at least as new as it was at the node's start. Until then the node opens no copy: it applies the
+    /// map's log again and sees old maps, and a shard may have been recovered or deleted while the node was away.
+    pub(crate) is_confirmed: bool,
 }
 
 pub(crate) struct Host<A> {
@@ -46,11 +37,18 @@ pub(crate) struct Host<A> {
     pub(crate) answers_queries: bool,
     pub(crate) copies: Copies<A>,
     pub(crate) known: watch::Sender<Known>,
+    /// Locked while the folder for temporary copies is in use. That limits the space which they take.
+    pub(crate) scratch: Mutex<()>,
 }
 
 impl<A: Replicated> Host<A> {
     pub(crate) fn map(&self) -> Arc<Map> {
         self.known.borrow().map.clone()
+    }
+
+    pub(crate) fn confirmed_map(&self) -> Option<Arc<Map>> {
+        let known = self.known.borrow();
+        known.is_confirmed.then(|| known.map.clone())
     }
 
     pub(crate) fn timeout(&self) -> Duration {
@@ -80,20 +78,20 @@ impl<A: Replicated> Host<A> {
 
     /// Takes over the map that the home group has applied.
     pub(crate) async fn refresh(&self) -> Result<Arc<Map>, ReplicaError> {
-        self.home.read_stale_async(|map| self.publish(map, Phase::Starting)).await
+        self.home.read_stale_async(|map| self.publish(map, false)).await
     }
 
     /// The map with every change that was acknowledged before the call.
     pub(crate) async fn newest_map(&self) -> Result<Arc<Map>, ReplicaError> {
-        self.home.read(|map| self.publish(map, Phase::Confirmed)).await
+        self.home.read(|map| self.publish(map, true)).await
     }
 
     /// To be called with the home group's state locked, so that no older map follows a newer one.
-    fn publish(&self, map: &Map, phase: Phase) -> Arc<Map> {
+    fn publish(&self, map: &Map, is_confirmed: bool) -> Arc<Map> {
         self.known.send_if_modified(|known| {
-            let is_news = known.phase < phase || *known.map != *map;
+            let is_news = is_confirmed && !known.is_confirmed || *known.map != *map;
             if is_news {
-                *known = Known { map: Arc::new(map.clone()), phase: phase.max(known.phase) };
+                *known = Known { map: Arc::new(map.clone()), is_confirmed: is_confirmed || known.is_confirmed };
             }
             is_news
         });
@@ -104,6 +102,12 @@ impl<A: Replicated> Host<A> {
     pub(crate) async fn submit(&self, command: Command) -> Result<Arc<Map>, ReplicaError> {
         self.home.submit(command).await??;
         self.newest_map().await.map_err(|error| error.after(Some("the map has been changed")))
+    }
+
+    /// Deletes the log and the files of a group that is not open. It can never be opened here again.
+    pub(crate) async fn delete_for_good(&self, group: GroupId) -> Result<(), GroupError> {
+        let node = self.groups.node().clone();
+        self.groups.delete(group, async move { node.force_delete_group(group).await }).await
     }
 
     /// This node's copy of a shard, if it may serve calls. One that has no vote is being filled, or has been removed.
@@ -118,14 +122,13 @@ impl<A: Replicated> Host<A> {
 impl Known {
     /// Whether a copy may serve calls, whose group has so many `voters`.
     pub(crate) fn lets_serve(&self, shard: ShardId, generation: u32, voters: usize) -> bool {
-        // It may be left from a restore or a recovery that has not reached the map, or has not filled its other copies.
-        if generation > 1 && voters == 1 && self.map.lacks(shard.group(generation)) {
-            return false;
-        }
-        let is_barred = match self.map.shards.get(&shard) {
-            Some(entry) => generation < entry.generation || generation == entry.generation && entry.is_filling,
-            None => self.map.deleted.contains(&shard),
+        let is_allowed = match self.map.shards.get(&shard) {
+            // Until the map has a report, `create` may place the shard anew.
+            Some(entry) => generation == entry.generation && !entry.is_filling && entry.members.is_some(),
+            None if self.map.deleted.contains(&shard) => false,
+            // A lone voter may be left from a restore or a recovery that has not reached the map.
+            None => generation == 1 || voters > 1,
         };
-        self.phase > Phase::Starting && !is_barred
+        self.is_confirmed && is_allowed
     }
 }

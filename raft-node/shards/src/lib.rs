@@ -39,6 +39,7 @@ mod steps;
 mod host;
 mod overview;
 
+mod condition;
 mod route;
 
 mod follow;

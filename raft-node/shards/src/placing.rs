@@ -1,78 +1,20 @@
 //! The calls that change the map, and wait until the nodes have followed.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use raft_core::NodeId;
 use raft_node_api::ShardId;
 use raft_node_replica::{ReplicaError, Replicated};
-use tokio::sync::MutexGuard;
-use tokio::time::{Instant, timeout, timeout_at};
+use tokio::time::timeout;
 
 use crate::handle::Shards;
-use crate::map::{Command, MAX_COPIES, Map, MapError};
+use crate::map::{Command, Map};
 use crate::placement;
-
-/// How long the first shards of a node wait for members that have never started. Placing without them needs a balance later.
-const LATE_MEMBERS_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A call of these changes the map, and then waits for the nodes. They go on even if the caller or its node is gone, and
 /// each call can be repeated, on any node. A call gives up waiting when the map has not changed for the
 /// [timeout](crate::ShardsBuilder::timeout), with [`ReplicaError::OutcomeUnknown`].
 impl<A: Replicated> Shards<A> {
-    /// Creates a shard with so many copies, and waits until it has a leader. Succeeds if it exists already.
-    ///
-    /// The copies go to different zones, and to the nodes with the fewest copies. Three survive the loss of one node.
-    ///
-    /// # Errors
-    /// [`ReplicaError::Refused`] if there are too few nodes, or the id is that of a deleted shard or of one with another
-    /// number of copies. A shard has at most 9 copies, and a cluster 10 000 shards.
-    pub async fn create(&self, shard: ShardId, copies: usize) -> Result<(), ReplicaError> {
-        if !(1..=MAX_COPIES).contains(&copies) {
-            return Err(MapError::Copies.into());
-        }
-        let map = self.host.newest_map().await?;
-        match map.shards.get(&shard).map(|entry| entry.wanted.len()) {
-            Some(present) if present != copies => return Err(MapError::Exists { shard, copies: present }.into()),
-            Some(_) => {}
-            None => self.place(shard, copies).await?,
-        }
-        self.wait_for(|map| {
-            let has_led = map.entry(shard)?.members.is_some();
-            Ok((!has_led).then(|| format!("shard {shard} has no leader yet")))
-        })
-        .await
-    }
-
-    /// Waits for members that are not in the map yet. No other shard is placed until the result is dropped.
-    pub(crate) async fn wait_for_nodes(&self, copies: usize) -> MutexGuard<'_, Option<Instant>> {
-        let end = Instant::now() + self.host.timeout();
-        let mut creating = self.creating.lock().await;
-        let late = *creating.get_or_insert_with(|| Instant::now() + LATE_MEMBERS_TIMEOUT);
-        let members = self.raft().watch().borrow().membership.members();
-        let has_all = |map: &Map| members.iter().all(|id| map.disk(*id).is_some());
-        let mut news = self.host.known.subscribe();
-        let _ = timeout_at(late, news.wait_for(|known| has_all(&known.map))).await;
-        let _ =
-            timeout_at(end, news.wait_for(|known| has_all(&known.map) || known.map.targets().count() >= copies)).await;
-        creating
-    }
-
-    async fn place(&self, shard: ShardId, copies: usize) -> Result<(), ReplicaError> {
-        let _creating = self.wait_for_nodes(copies).await;
-        let mut map = self.host.map();
-        loop {
-            let nodes = placement::choose(&map, shard, copies, &[])?;
-            let outcome = self.host.home.submit(Command::Create { shard, nodes }).await?;
-            map = self.host.newest_map().await.map_err(|error| error.after(Some("the map may have been changed")))?;
-            match outcome {
-                // The node was drained or lost after the choice.
-                Err(MapError::NoTarget(_) | MapError::NoNode(_)) => {}
-                outcome => return Ok(outcome?),
-            }
-        }
-    }
-
     /// Deletes a shard for good. Each node deletes its copy as soon as it has the new map, which the call does not wait for.
     ///
     /// # Errors

@@ -9,7 +9,7 @@ use raft_node_api::ShardId;
 use raft_node_api::protocol::{Request, Response};
 use raft_node_replica::{Replica, Replicated};
 
-use crate::host::{Host, Phase};
+use crate::host::Host;
 use crate::map::{Map, MapError};
 
 /// The other nodes that may have a copy.
@@ -80,7 +80,7 @@ impl<A: Replicated> Resolver<A> {
         if leader != Some(own.id) {
             return self.redirect(leader);
         }
-        let is_confirmed = known.borrow().phase == Phase::Confirmed;
+        let is_confirmed = known.borrow().is_confirmed;
         // The published map lags behind the state, and so behind what callers have been told.
         if is_confirmed && home.read_stale(|map| !map.shards.contains_key(&shard)) == Ok(true) {
             return Response::BadRequest(error.to_string());

@@ -9,7 +9,7 @@ use raft_node_replica::groups::verify_elsewhere;
 use raft_node_replica::{Queries, Remote, RemoteChanges, Replica, ReplicaError, Replicated, VerifyError};
 use raft_node_runtime::Raft;
 
-use crate::host::{Host, Phase};
+use crate::host::Host;
 
 /// One shard, as any node reaches it. Calls wait through elections and moves, and give up after the
 /// [timeout](crate::ShardsBuilder::timeout). A shard that does not exist is [refused](ReplicaError::Refused).
@@ -43,7 +43,7 @@ impl<A: Replicated> Shard<A> {
     /// # Errors
     /// As for `submit`.
     pub async fn submit_with_index(&self, command: A::Command) -> Result<(LogIndex, A::Reply), ReplicaError> {
-        let outcome = match self.usable_copy().await? {
+        let outcome = match self.usable_copy()? {
             Some(copy) => copy.submit_with_index(command).await,
             // Boxed, so that the usual future stays small.
             None => Box::pin(self.remote::<(), ()>().submit_with_index(command)).await,
@@ -68,7 +68,7 @@ impl<A: Replicated> Shard<A> {
             return Err(ReplicaError::Refused("queries need `serve_clients` on the builder of each node".to_owned()));
         }
         let mut query = Some(query);
-        if let Some(copy) = self.usable_copy().await? {
+        if let Some(copy) = self.usable_copy()? {
             match copy.read(|state| query.take().map(|query| state.query(query))).await {
                 Ok(Some(answer)) => return Ok(answer),
                 // The copy has been moved away.
@@ -114,7 +114,7 @@ impl<A: Replicated> Shard<A> {
     /// # Errors
     /// [`VerifyError`] names the nodes that differ, or that were not compared. A copy that moves may be among those.
     pub async fn verify(&self) -> Result<LogIndex, VerifyError> {
-        if let Some(copy) = self.local().await? {
+        if let Some(copy) = self.local()? {
             return copy.verify().await;
         }
         let map = self.host.newest_map().await?;
@@ -127,22 +127,14 @@ impl<A: Replicated> Shard<A> {
     ///
     /// A copy that knows no leader may have missed its own removal. The map tells the node of that, but only while the home
     /// group has a leader. Without either leader, the other nodes are asked.
-    async fn usable_copy(&self) -> Result<Option<Replica<A>>, ReplicaError> {
+    fn usable_copy(&self) -> Result<Option<Replica<A>>, ReplicaError> {
         let has_leader = |raft: &Raft| raft.leader().borrow().is_some();
-        Ok(self.local().await?.filter(|copy| has_leader(copy.raft()) || has_leader(self.host.home.raft())))
+        Ok(self.local()?.filter(|copy| has_leader(copy.raft()) || has_leader(self.host.home.raft())))
     }
 
-    /// This node's copy, if it serves. One that has just started may yet.
-    async fn local(&self) -> Result<Option<Replica<A>>, ReplicaError> {
-        if let Some(copy) = self.host.serving(self.id) {
-            return Ok(Some(copy));
-        }
-        let mut news = self.host.known.subscribe();
-        tokio::select! {
-            biased;
-            _ = self.host.home.raft().stopped() => return Err(ReplicaError::Stopped),
-            _ = news.wait_for(|known| known.phase > Phase::Starting) => {}
-        }
+    /// This node's copy, if it serves.
+    fn local(&self) -> Result<Option<Replica<A>>, ReplicaError> {
+        self.check_running()?;
         Ok(self.host.serving(self.id))
     }
 

@@ -1,25 +1,31 @@
-//! Finds the shards that are in trouble. It reads the map, the connections and the channels of the copies, and so wakes
-//! no shard that sleeps.
+//! Finds the shards that are in trouble. It reads the map, the connections, the channels of the copies, and the
+//! [conditions](Condition) of the other nodes, and so wakes no shard that sleeps.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use futures_util::future::join_all;
 use parking_lot::Mutex;
-use raft_core::{NodeId, Role};
+use raft_core::{GroupId, NodeId, Role};
 use raft_node_api::ShardId;
 use raft_node_cluster::trouble::{FailureKind, Trouble};
 use raft_node_replica::Replicated;
 
+use crate::condition::{self, Condition, Defect, Defects};
 use crate::copies::CopyState;
 use crate::follow::Follower;
-use crate::host::{Host, Known, Phase};
+use crate::host::{Host, Known};
 use crate::map::{Map, ShardEntry};
 use crate::placement::is_moving;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// An election takes less.
 const NO_LEADER_AFTER: Duration = Duration::from_secs(5);
+/// A start takes less.
+const NO_MAP_AFTER: Duration = Duration::from_secs(5);
+/// Most nodes that are asked for their condition in one interval. Larger clusters are asked in turns.
+const ASKED_AT_A_TIME: usize = 8;
 const STUCK_AFTER: Duration = Duration::from_mins(10);
 
 /// The result of one check.
@@ -62,12 +68,24 @@ pub(crate) fn watch<A: Replicated>(host: Arc<Host<A>>, follower: &Arc<Follower<A
         follower: Arc::downgrade(follower),
         findings: findings.clone(),
     }));
+    let defects = Arc::new(Mutex::default());
+    condition::answer_queries(&host, defects.clone());
+    let conditions = Arc::new(Mutex::default());
+    host.spawn(ask_nodes(host.clone(), conditions.clone()));
     let published = findings.clone();
     host.clone().spawn(async move {
+        let started = Instant::now();
         let (mut leaderless, mut moving) = (Lasting::default(), Lasting::default());
         loop {
-            let found = check(&host, &mut leaderless, &mut moving);
-            *published.lock() = found;
+            let Known { map, is_confirmed } = host.known.borrow().clone();
+            if is_confirmed {
+                let own = host.defects(&map);
+                defects.lock().clone_from(&own);
+                let nodes = Nodes::of(&host, own, &conditions.lock());
+                *published.lock() = check(&host, &map, &nodes, &mut leaderless, &mut moving);
+            } else if started.elapsed() >= NO_MAP_AFTER {
+                *published.lock() = without_map(&host);
+            }
             leaderless.end_check();
             moving.end_check();
             tokio::time::sleep(CHECK_INTERVAL).await;
@@ -76,21 +94,85 @@ pub(crate) fn watch<A: Replicated>(host: Arc<Host<A>>, follower: &Arc<Follower<A
     findings
 }
 
-fn check<A: Replicated>(host: &Host<A>, leaderless: &mut Lasting, moving: &mut Lasting) -> Findings {
-    let Known { map, phase } = host.known.borrow().clone();
-    let mut found = Findings::default();
-    if phase == Phase::Starting {
-        return found;
+/// Keeps the `conditions` of the connected nodes up to date.
+async fn ask_nodes<A: Replicated>(host: Arc<Host<A>>, conditions: Arc<Mutex<Conditions>>) {
+    loop {
+        let others: Vec<_> = host.connected().into_iter().filter(|id| *id != host.own.id).collect();
+        conditions.lock().retain(|id, _| others.contains(id));
+        let ask = async |node: NodeId| {
+            if let Ok(condition) = host.condition_of(node, None).await {
+                conditions.lock().insert(node, Arc::new(condition));
+            }
+        };
+        for turn in others.chunks(ASKED_AT_A_TIME) {
+            tokio::join!(join_all(turn.iter().copied().map(&ask)), tokio::time::sleep(CHECK_INTERVAL));
+        }
+        if others.is_empty() {
+            tokio::time::sleep(CHECK_INTERVAL).await;
+        }
     }
-    let connected = host.connected();
+}
+
+type Conditions = BTreeMap<NodeId, Arc<Condition>>;
+
+/// The nodes that can run copies, as far as this node knows, each with the copies that it does not run.
+struct Nodes(BTreeMap<NodeId, Defects>);
+
+/// Whether the vote of a node counts in a shard.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Vote {
+    Counts,
+    /// The copy may run again.
+    Absent,
+    /// The copy's data are gone.
+    Lost,
+}
+
+impl Nodes {
+    fn of<A: Replicated>(host: &Host<A>, own: Defects, conditions: &Conditions) -> Self {
+        let others = host.connected().into_iter().filter_map(|id| match conditions.get(&id) {
+            Some(condition) => condition.has_map.then(|| (id, condition.defects.clone())),
+            None => Some((id, Defects::new())),
+        });
+        Nodes(others.chain([(host.own.id, own)]).collect())
+    }
+
+    fn runs(&self, map: &Map, node: NodeId) -> bool {
+        self.0.contains_key(&node) && map.disk(node).is_some()
+    }
+
+    fn vote(&self, map: &Map, group: GroupId, voter: NodeId) -> Vote {
+        match self.0.get(&voter).map(|defects| defects.get(&group)) {
+            _ if map.disk(voter).is_none() => Vote::Lost,
+            Some(Some(Defect::Empty)) => Vote::Lost,
+            None | Some(Some(Defect::Failed)) => Vote::Absent,
+            Some(None) => Vote::Counts,
+        }
+    }
+}
+
+fn without_map<A: Replicated>(host: &Host<A>) -> Findings {
+    let waiting = host.copies.all().into_iter().filter(|(_, state)| !matches!(state, CopyState::SetAside));
+    let shards: BTreeSet<_> = waiting.filter_map(|(group, _)| Some(ShardId::of(group)?.0)).collect();
+    Findings { troubles: shards.into_iter().map(|shard| (shard, Trouble::NoMap)).collect(), ..Findings::default() }
+}
+
+fn check<A: Replicated>(
+    host: &Host<A>,
+    map: &Map,
+    nodes: &Nodes,
+    leaderless: &mut Lasting,
+    moving: &mut Lasting,
+) -> Findings {
+    let mut found = Findings::default();
     for (shard, entry) in &map.shards {
-        let moving_for = if is_moving(&map, entry) { Some(moving.note(*shard)) } else { None };
-        found.troubles.extend(of_voters(&map, entry, &connected, moving_for).map(|trouble| (*shard, trouble)));
+        let moving_for = if is_moving(map, entry) { Some(moving.note(*shard)) } else { None };
+        found.troubles.extend(of_voters(map, *shard, entry, nodes, moving_for).map(|trouble| (*shard, trouble)));
     }
     for (group, state) in host.copies.all() {
         let Some((shard, _)) = ShardId::of(group) else { continue };
         let mut add = |trouble| found.troubles.push((shard, trouble));
-        if phase == Phase::Confirmed && map.lacks(group) && !matches!(state, CopyState::SetAside) {
+        if map.lacks(group) && matches!(state, CopyState::Open(_) | CopyState::Failed(..)) {
             add(Trouble::Unlisted);
         }
         match state {
@@ -122,16 +204,20 @@ fn check<A: Replicated>(host: &Host<A>, leaderless: &mut Lasting, moving: &mut L
     found
 }
 
-/// The worst that the map and the `connected` nodes say of a shard.
+/// The worst that the map and the `nodes` say of a shard.
 fn of_voters(
     map: &Map,
+    shard: ShardId,
     entry: &ShardEntry,
-    connected: &BTreeSet<NodeId>,
+    nodes: &Nodes,
     moving_for: Option<Duration>,
 ) -> Option<Trouble> {
-    let runs = |node: &NodeId| connected.contains(node) && map.disk(*node).is_some();
+    let vote = |node: &NodeId| nodes.vote(map, shard.group(entry.generation), *node);
     let voters = entry.voters();
-    let missing: Vec<_> = voters.iter().copied().filter(|node| !runs(node)).collect();
+    if voters.iter().all(|node| vote(node) == Vote::Lost) {
+        return Some(Trouble::NoCopies);
+    }
+    let missing: Vec<_> = voters.iter().copied().filter(|node| vote(node) != Vote::Counts).collect();
     let running = voters.len() - missing.len();
     if running <= voters.len() / 2 {
         return Some(Trouble::NoMajority { missing });
@@ -139,7 +225,8 @@ fn of_voters(
     if running < entry.wanted.len() && !entry.is_filling {
         return Some(Trouble::TooFewCopies { running, wanted: entry.wanted.len() });
     }
-    let is_stuck = !entry.wanted.iter().all(runs) || moving_for.is_some_and(|time| time >= STUCK_AFTER);
+    let is_stuck =
+        !entry.wanted.iter().all(|node| nodes.runs(map, *node)) || moving_for.is_some_and(|time| time >= STUCK_AFTER);
     is_stuck.then(|| Trouble::StuckMove { wanted: entry.wanted.clone() })
 }
 

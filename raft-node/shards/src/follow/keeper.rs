@@ -8,7 +8,7 @@ use std::time::Duration;
 use raft_node_api::ShardId;
 use raft_node_cluster::trouble::FailureKind;
 use raft_node_replica::groups::failure_kind;
-use raft_node_replica::{Replica, Replicated};
+use raft_node_replica::{Replica, ReplicaError, Replicated};
 use raft_node_runtime::{GroupError, GroupOptions};
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::{sleep, timeout};
@@ -17,8 +17,8 @@ use super::Follower;
 use super::leader::Leader;
 use super::retry::Retry;
 use crate::copies::CopyState;
-use crate::host::{Host, Phase};
-use crate::map::{Map, ShardEntry};
+use crate::host::Host;
+use crate::map::{Command, Map, ShardEntry};
 use crate::steps::{CopyStep, Held, HeldLog, copy_step};
 
 /// A copy that has stopped is opened again only after this time, since the whole node may be stopping.
@@ -46,6 +46,15 @@ enum Run<A> {
     },
     /// Its application has failed, and would fail again at the same entry.
     Failed(HeldLog),
+}
+
+/// Why a keeper has to try again.
+#[derive(Debug, thiserror::Error)]
+enum Setback {
+    #[error(transparent)]
+    Copy(#[from] GroupError),
+    #[error(transparent)]
+    Map(#[from] ReplicaError),
 }
 
 /// What ends a keeper's wait.
@@ -89,7 +98,7 @@ impl<A: Replicated> Keeper<A> {
             let outcome = settled.await;
             is_read = outcome.is_ok();
             let pause = match outcome {
-                Ok(CopyStep::Delete) | Err(GroupError::ShuttingDown) => break,
+                Ok(CopyStep::Delete) | Err(Setback::Copy(GroupError::ShuttingDown)) => break,
                 Ok(_) => {
                     retry = Retry::default();
                     None
@@ -118,7 +127,9 @@ impl<A: Replicated> Keeper<A> {
                     drop(hold.send(guard));
                     let _ = released.await;
                     self.run = Run::Closed;
-                    self.host.copies.clear(self.shard);
+                    for generation in &self.stored {
+                        self.host.copies.set(self.shard, *generation, CopyState::Opening);
+                    }
                     is_read = false;
                 }
             }
@@ -134,6 +145,9 @@ impl<A: Replicated> Keeper<A> {
                 all.filter(|(shard, _)| *shard == self.shard).map(|(_, generation)| generation).collect()
             }
         };
+        for gone in (&self.stored | &self.set_aside).into_iter().filter(|generation| !stored.contains(generation)) {
+            self.host.copies.remove(self.shard, gone);
+        }
         self.stored.clear();
         self.set_aside.clear();
         for generation in stored {
@@ -142,25 +156,37 @@ impl<A: Replicated> Keeper<A> {
                 self.host.copies.set(self.shard, generation, CopyState::SetAside);
             } else {
                 self.stored.insert(generation);
+                self.host.copies.begin(self.shard, generation);
             }
         }
         Ok(())
     }
 
     /// Takes steps until none is left. Returns the last one.
-    async fn settle(&mut self) -> Result<CopyStep, GroupError> {
+    async fn settle(&mut self) -> Result<CopyStep, Setback> {
         loop {
-            let known = self.host.known.borrow().clone();
-            let map = if known.phase == Phase::Confirmed { known.map } else { Arc::default() };
+            let Some(map) = self.host.confirmed_map() else { return Ok(CopyStep::Nothing) };
+            if self.clear_leftover(&map).await? {
+                continue;
+            }
             let held = self.held(&map).await;
-            let step = copy_step(&map, self.host.own, self.shard, held);
+            let step = match copy_step(&map, self.host.own, self.shard, held) {
+                CopyStep::Serve if held.is_some_and(|held| self.is_superseded(held.generation)) => CopyStep::SetAside,
+                step => step,
+            };
             // A copy that is on the disk has its members there.
             let joining = || self.host.groups.options().join(true);
             match (&step, held) {
-                // A recovery has set the copy aside, and has not reached the map.
-                (CopyStep::Found { generation, .. } | CopyStep::Join { generation }, _)
-                    if self.set_aside.contains(generation) =>
-                {
+                (
+                    CopyStep::Found { generation, .. }
+                    | CopyStep::Join { generation }
+                    | CopyStep::Missing { generation },
+                    _,
+                ) if self.set_aside.contains(generation) => {
+                    // Otherwise only this node's map is behind.
+                    if !self.is_superseded(*generation) {
+                        self.fail(*generation, FailureKind::SetAside, &FailureKind::SetAside.to_string());
+                    }
                     return Ok(step);
                 }
                 (CopyStep::Found { generation, founders }, _) => {
@@ -168,14 +194,8 @@ impl<A: Replicated> Keeper<A> {
                 }
                 (CopyStep::Join { generation }, _) => self.open(&map, *generation, joining()).await?,
                 (CopyStep::Missing { generation }, _) => {
-                    if !self.set_aside.contains(generation) {
-                        let why = "this node has founded the shard, but its disk has no copy: the disk was reverted";
-                        self.host.copies.set(
-                            self.shard,
-                            *generation,
-                            CopyState::Failed(FailureKind::Missing, why.to_owned()),
-                        );
-                    }
+                    let why = "this node has founded the shard, but its disk has no copy: the disk was reverted";
+                    self.fail(*generation, FailureKind::Missing, why);
                     return Ok(step);
                 }
                 (CopyStep::Serve, Some(held)) if matches!(self.run, Run::Closed) => {
@@ -183,18 +203,69 @@ impl<A: Replicated> Keeper<A> {
                 }
                 (CopyStep::Vacate, Some(held)) => self.vacate(held.generation).await?,
                 (CopyStep::SetAside, Some(held)) => self.put_aside(held.generation).await?,
-                (CopyStep::Delete, _) => return self.delete().await.map(|()| step),
+                (CopyStep::Delete, _) => return Ok(self.delete().await.map(|()| step)?),
                 _ => {
-                    if step == CopyStep::Nothing {
-                        // A copy that could not be made may be wanted no more.
-                        let failed = &self.host.copies.generations(self.shard) - &self.set_aside;
-                        failed.into_iter().for_each(|generation| self.forget(generation));
-                    }
+                    self.drop_stale_failures(&map, &step);
                     self.set_priority(&map);
                     return Ok(step);
                 }
             }
         }
+    }
+
+    fn is_superseded(&self, generation: u32) -> bool {
+        self.follower.superseded.lock().contains(&self.shard.group(generation))
+    }
+
+    fn fail(&self, generation: u32, kind: FailureKind, why: &str) {
+        self.host.copies.set(self.shard, generation, CopyState::Failed(kind, why.to_owned()));
+    }
+
+    /// A copy that could not be made or used may be wanted no more.
+    fn drop_stale_failures(&self, map: &Map, step: &CopyStep) {
+        let present = map.shards.get(&self.shard).map(|entry| entry.generation);
+        let is_unwanted = |generation: &u32| *step == CopyStep::Nothing || Some(*generation) != present;
+        for generation in (&self.host.copies.generations(self.shard) - &self.stored).into_iter().filter(is_unwanted) {
+            if !self.set_aside.contains(&generation) {
+                self.host.copies.remove(self.shard, generation);
+            } else if !matches!(self.host.copies.state(self.shard, generation), Some(CopyState::SetAside)) {
+                self.host.copies.set(self.shard, generation, CopyState::SetAside);
+            }
+        }
+    }
+
+    /// Deals with one group that an interrupted recovery or restore has founded here, and not entered into the map. Returns
+    /// whether there was one.
+    ///
+    /// The shard's older copy stays closed meanwhile, since the command for the map may still be under way.
+    async fn clear_leftover(&mut self, map: &Map) -> Result<bool, Setback> {
+        let present = |map: &Map| map.shards.get(&self.shard).map(|entry| entry.generation);
+        let closed = self.stored.iter().copied().skip(usize::from(!matches!(self.run, Run::Closed)));
+        let suspects: Vec<_> =
+            closed.filter(|generation| *generation > 1 && Some(*generation) != present(map)).collect();
+        for generation in suspects {
+            let group = self.shard.group(generation);
+            let is_unused = self.host.groups.node().stored_log(group).await?.is_unused;
+            if !is_unused && present(map).is_none_or(|present| generation < present) {
+                continue;
+            }
+            if present(&*self.host.submit(Command::BARRIER).await?) != present(map) {
+                return Ok(true);
+            }
+            if is_unused {
+                // All that it has is in the older copy, or in the backup.
+                self.host.delete_for_good(group).await?;
+                self.host.copies.remove(self.shard, generation);
+                tracing::info!(shard = self.shard.0, generation, "undid an interrupted recovery or restore");
+            } else {
+                self.follower.mark_as_set_aside(group).await?;
+                self.set_aside.insert(generation);
+                self.host.copies.set(self.shard, generation, CopyState::SetAside);
+            }
+            self.stored.remove(&generation);
+            return Ok(true);
+        }
+        Ok(false)
     }
 
     async fn held(&self, map: &Map) -> Option<Held> {
@@ -302,8 +373,7 @@ impl<A: Replicated> Keeper<A> {
         // The application of a copy that never got a log may have left files, too.
         let generations = self.host.copies.generations(self.shard);
         for generation in &(&self.stored | &self.set_aside) | &generations {
-            let (node, group) = (self.host.groups.node().clone(), self.shard.group(generation));
-            match self.host.groups.delete(group, async move { node.force_delete_group(group).await }).await {
+            match self.host.delete_for_good(self.shard.group(generation)).await {
                 Ok(()) | Err(GroupError::Unknown { .. }) => self.forget(generation),
                 Err(error) => return Err(error),
             }

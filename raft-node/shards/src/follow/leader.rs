@@ -10,7 +10,6 @@ use tokio::time::sleep;
 
 use super::Follower;
 use super::retry::Retry;
-use crate::host::Phase;
 use crate::map::{Command, MapError};
 use crate::steps::{LeaderStep, leader_step};
 
@@ -50,7 +49,7 @@ impl<A: Replicated> Leader<'_, A> {
         let host = &self.follower.host;
         let known = host.known.borrow().clone();
         let is_settled = state.is_membership_committed && !state.membership.is_joint();
-        if state.role != Role::Leader || !is_settled || known.phase != Phase::Confirmed {
+        if state.role != Role::Leader || !is_settled || !known.is_confirmed {
             return None;
         }
         let entry = known.map.shards.get(&self.shard).filter(|entry| entry.generation == self.generation)?;

@@ -6,13 +6,13 @@ mod keeper;
 mod leader;
 mod nodes;
 mod retry;
+mod superseded;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
-use std::time::Duration;
 
 use parking_lot::Mutex;
 use raft_core::GroupId;
@@ -25,14 +25,11 @@ use tokio::time::sleep;
 
 use self::keeper::{Hold, Keeper};
 use self::retry::Retry;
-use crate::copies::CopyState;
-use crate::host::{Host, Known, Phase};
+use crate::host::{Host, Known};
 use crate::steps::{CopyStep, copy_step};
 
 /// A file in the folder of a copy that must never be opened again.
 const SET_ASIDE: &str = "set-aside";
-/// How long after its start a node serves no shard, unless the home group confirms its map.
-const CONFIRMATION_TIMEOUT: Duration = Duration::from_secs(3);
 /// Most new copies that the shards which this node leads fill at a time. After a repair, all of them want to.
 const FILLED_AT_A_TIME: usize = 8;
 /// Most keepers that work on files at a time. Each takes one of the runtime's threads for blocking work.
@@ -45,6 +42,8 @@ pub(crate) struct Follower<A> {
     reading: Semaphore,
     /// While the monitor says so, the copies leave the leadership to other nodes.
     is_unfit: AtomicBool,
+    /// The copies that another node has called superseded, while this node's map could not tell.
+    superseded: Mutex<BTreeSet<GroupId>>,
 }
 
 #[derive(Clone)]
@@ -54,13 +53,14 @@ struct KeeperHandle {
 }
 
 impl<A: Replicated> Follower<A> {
-    /// Begins to open the copies on the disk, and to follow the map.
+    /// Begins to follow the map. The copies on the disk are opened once that is confirmed.
     pub(crate) async fn start(host: Arc<Host<A>>) -> Result<Arc<Self>, GroupError> {
         host.groups.finish_deletions().await?;
+        let found: Vec<_> = host.groups.node().stored_groups().await?.into_iter().filter_map(ShardId::of).collect();
+        // Before the node registers, so that the map hears of a copy that it lacks.
+        host.copies.list(&found);
         let mut stored: BTreeMap<ShardId, Vec<u32>> = BTreeMap::new();
-        for (shard, generation) in host.groups.node().stored_groups().await?.into_iter().filter_map(ShardId::of) {
-            // Before the node registers, so that the map hears of a copy that it lacks.
-            host.copies.set(shard, generation, CopyState::Opening);
+        for (shard, generation) in found {
             stored.entry(shard).or_default().push(generation);
         }
         let filling = Semaphore::new(FILLED_AT_A_TIME);
@@ -71,11 +71,13 @@ impl<A: Replicated> Follower<A> {
             filling,
             reading,
             is_unfit: false.into(),
+            superseded: Mutex::default(),
         });
         for (shard, generations) in stored {
             follower.keeper(shard, generations);
         }
         host.spawn(follower.clone().dispatch());
+        host.spawn(superseded::watch(follower.clone()));
         host.spawn(take_over_maps(host.clone()));
         host.spawn(confirm(host.clone()));
         host.spawn(nodes::register(host.clone()));
@@ -135,9 +137,9 @@ impl<A: Replicated> Follower<A> {
     async fn dispatch(self: Arc<Self>) {
         let mut news = self.host.known.subscribe();
         let mut before = Known::default();
-        while news.wait_for(|known| known.phase == Phase::Confirmed).await.is_ok() {
+        while news.wait_for(|known| known.is_confirmed).await.is_ok() {
             let now = news.borrow_and_update().clone();
-            let concerns_all = now.phase != before.phase || now.map.nodes != before.map.nodes;
+            let concerns_all = !before.is_confirmed || now.map.nodes != before.map.nodes;
             let has_changed = |shard: &ShardId| {
                 concerns_all
                     || now.map.shards.get(shard) != before.map.shards.get(shard)
@@ -162,23 +164,12 @@ async fn take_over_maps<A: Replicated>(host: Arc<Host<A>>) {
     while host.refresh().await.is_ok() && applied.changed().await.is_ok() {}
 }
 
-/// Moves the node through its [phases](Phase).
+/// Asks the home group until it has [confirmed](Known::is_confirmed) this node's map.
 async fn confirm<A: Replicated>(host: Arc<Host<A>>) {
-    let confirmed = async {
-        let mut retry = Retry::default();
-        while let Err(error) = host.newest_map().await {
-            retry.after("get the newest map of the shards", None, &error);
-            // The call itself has waited for a leader, unless the node has stopped.
-            sleep(raft_node_cluster::route::LONGEST_PAUSE).await;
-        }
-    };
-    let timed_out = async {
-        sleep(CONFIRMATION_TIMEOUT).await;
-        host.known.send_if_modified(|known| {
-            let is_starting = known.phase == Phase::Starting;
-            known.phase = known.phase.max(Phase::Unconfirmed);
-            is_starting
-        });
-    };
-    tokio::join!(confirmed, timed_out);
+    let mut retry = Retry::default();
+    while let Err(error) = host.newest_map().await {
+        retry.after("get the newest map, without which this node opens no copy of a shard,", None, &error);
+        // The call itself has waited for a leader, unless the node has stopped.
+        sleep(raft_node_cluster::route::LONGEST_PAUSE).await;
+    }
 }

@@ -9,7 +9,7 @@ use tokio::time::sleep;
 
 use super::retry::Retry;
 use crate::copies::CopyState;
-use crate::host::{Host, Phase};
+use crate::host::Host;
 use crate::map::{Command, MAX_SHARDS, Map};
 use crate::placement;
 
@@ -17,7 +17,7 @@ use crate::placement;
 pub(super) async fn register<A: Replicated>(host: Arc<Host<A>>) {
     let mut news = host.known.subscribe();
     let mut retry = Retry::default();
-    while news.wait_for(|known| known.phase == Phase::Confirmed).await.is_ok() {
+    while news.wait_for(|known| known.is_confirmed).await.is_ok() {
         let map = news.borrow_and_update().map.clone();
         let Some(command) = registration(&host, &map) else {
             let _ = news.changed().await;
@@ -51,7 +51,8 @@ pub(super) async fn plan<A: Replicated>(host: Arc<Host<A>>, leadership: Leadersh
         let map = host.refresh().await?;
         let state = states.borrow_and_update().clone();
         let loss = loss(&map, &state.membership).filter(|_| state.is_membership_committed);
-        match loss.or_else(|| placement::next_command(&map)) {
+        let down = &map.nodes.keys().copied().collect::<BTreeSet<_>>() - &host.connected();
+        match loss.or_else(|| placement::next_command(&map, &down)) {
             Some(command) => leadership.submit(command).await??,
             None => tokio::select! {
                 _ = news.changed() => {}

@@ -82,6 +82,11 @@ pub enum Command {
     },
 }
 
+impl Command {
+    /// Changes nothing. Once it is applied, so is each command that a leader had taken before, or that one never will be.
+    pub(crate) const BARRIER: Command = Command::Balanced { asked: 0 };
+}
+
 /// Why the map refuses a command.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 pub enum MapError {
@@ -99,7 +104,9 @@ pub enum MapError {
     Reserved,
     #[error("shard {0} is yet to be restored from a backup: repeat that restore")]
     Restoring(ShardId),
-    #[error("the id of shard {0} is in use, or was: restore the backup in a new cluster, before any shard is created")]
+    #[error(
+        "the id of shard {0} is in use, or was: restore the backup in a new cluster, or one shard with `restore_shard`"
+    )]
     Used(ShardId),
     #[error("a shard has 1 to {MAX_COPIES} copies, each on another node")]
     Copies,

@@ -108,6 +108,13 @@ impl Map {
         })
     }
 
+    /// The newest generation of a shard that the map has, or has heard of.
+    pub(crate) fn generation_of(&self, shard: ShardId) -> u32 {
+        let unlisted = self.nodes.values().flat_map(|node| &node.unlisted).filter_map(|group| ShardId::of(*group));
+        let newest = || unlisted.filter(|(id, _)| *id == shard).map(|(_, generation)| generation).max().unwrap_or(1);
+        self.shards.get(&shard).map_or_else(newest, |entry| entry.generation)
+    }
+
     /// The nodes that have a copy of `shard` which the map lacks.
     pub(crate) fn unlisted_holders(&self, shard: ShardId) -> impl Iterator<Item = NodeId> {
         let is_copy = move |group: &GroupId| ShardId::of(*group).is_some_and(|(id, _)| id == shard);
@@ -122,9 +129,15 @@ impl NodeEntry {
 }
 
 impl ShardEntry {
-    /// The newest generation that may have acknowledged commands. Without a map, one that is filling serves from two voters on.
+    /// The newest generation that may have acknowledged commands. At a node of 0.4.0, one that is filling may serve
+    /// from two voters on.
     pub(crate) fn last_served(&self) -> u32 {
         if self.is_filling && self.voters().len() == 1 { self.served_before } else { self.generation }
+    }
+
+    /// Whether the shard has begun empty, and has never had a leader. So it has served nobody.
+    pub(crate) fn is_unused(&self) -> bool {
+        self.members.is_none() && !self.is_seeded
     }
 
     /// The voters, as far as the map knows.

@@ -21,6 +21,11 @@ impl Map {
         self.restore.as_ref().is_some_and(|restore| restore.pending.contains(&shard))
     }
 
+    /// Whether the restore of this `backup` has begun, and is unfinished.
+    pub(crate) fn is_restoring(&self, backup: u64) -> bool {
+        self.restore.as_ref().is_some_and(|restore| restore.backup == backup && !restore.pending.is_empty())
+    }
+
     pub(super) fn stop_restoring(&mut self, shard: ShardId) {
         if let Some(restore) = &mut self.restore {
             restore.pending.remove(&shard);

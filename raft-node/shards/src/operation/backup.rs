@@ -1,13 +1,15 @@
 //! Writes a backup of all shards. Those that have no copy here are fetched from other nodes.
+//!
+//! A node without a map can still write its own copies.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, Write};
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
-use raft_core::{GroupId, NodeId};
+use raft_core::{GroupId, LogIndex, NodeId};
 use raft_node_api::ShardId;
 use raft_node_api::protocol::{BackupPiece, Request};
 use raft_node_client::Forwarder;
@@ -18,8 +20,10 @@ use tokio::runtime::Handle;
 use tokio::time::{Instant, sleep, timeout_at};
 
 use super::folder::{self, Listed, Manifest, NewFolder};
-use super::waiting::{PAUSE, blocking};
+use super::scratch::{Scratch, with_scratch};
+use super::waiting::{PAUSE, blocking, failed};
 use crate::handle::Shards;
+use crate::map::{MAX_COPIES, Map, MapError};
 
 /// Shards that are fetched at a time.
 const AT_A_TIME: usize = 4;
@@ -44,25 +48,88 @@ impl<A: Replicated> Shards<A> {
     /// [`ReplicaError::Refused`] if the folder exists or cannot be written, a shard is deleted meanwhile, or a restore is
     /// unfinished. [`ReplicaError::Unavailable`] names a shard of which no copy has answered for the timeout.
     pub async fn back_up(&self, to: impl AsRef<Path>) -> Result<BTreeMap<ShardId, Backup>, ReplicaError> {
-        let to = to.as_ref().to_owned();
+        self.back_up_except(to, []).await
+    }
+
+    /// Like [`back_up`](Self::back_up), without the shards that are `left_out`, such as one that has no majority.
+    ///
+    /// # Errors
+    /// As there.
+    pub async fn back_up_except(
+        &self,
+        to: impl AsRef<Path>,
+        left_out: impl IntoIterator<Item = ShardId>,
+    ) -> Result<BTreeMap<ShardId, Backup>, ReplicaError> {
+        let left_out: BTreeSet<_> = left_out.into_iter().collect();
         let map = self.host.newest_map().await?;
-        if let Some(shard) = map.restore.iter().flat_map(|restore| &restore.pending).next() {
+        if let Some(shard) = map.restore.iter().flat_map(|restore| restore.pending.difference(&left_out)).next() {
             return Err(ReplicaError::Refused(format!("shard {shard} is yet to be restored")));
         }
-        let path = to.clone();
-        let new = Arc::new(blocking(move || NewFolder::create(&path)).await?.map_err(|error| unwritten(&to, &error))?);
-        let shards: Vec<ShardId> = map.shards.keys().copied().collect();
+        let new = create(to.as_ref()).await?;
+        let shards: Vec<ShardId> = map.shards.keys().copied().filter(|shard| !left_out.contains(shard)).collect();
         let saved = stream::iter(shards).map(|shard| self.save(shard, new.clone()));
         let saved: Vec<_> = saved.buffer_unordered(AT_A_TIME).try_collect().await?;
 
-        let mut manifest = Manifest { id: rand::random(), shards: BTreeMap::new(), deleted: (*map.deleted).clone() };
-        let mut backups = BTreeMap::new();
+        let mut files = Vec::new();
         for (shard, backup, checksum) in saved {
-            manifest.shards.insert(shard, Listed { copies: map.entry(shard)?.wanted.len(), checksum });
-            backups.insert(shard, backup);
+            files.push((shard, backup, Listed { copies: map.entry(shard)?.wanted.len(), checksum }));
         }
-        blocking(move || new.finish(&manifest)).await?.map_err(|error| unwritten(&to, &error))?;
-        Ok(backups)
+        finish(new, &map, files).await
+    }
+
+    /// Writes this node's own copies of these `shards` into the new folder `to`, for [`restore`](Self::restore) or
+    /// [`restore_shard`](Self::restore_shard). This needs neither the map nor another node, so it saves what is left after most
+    /// nodes are lost. [`local_shards`](Self::local_shards) names all copies. One that is empty is left out.
+    ///
+    /// Each copy is closed while it is written, with its whole log. **So the backup may lack acknowledged commands, and have
+    /// some that were never committed.** Of two backups of a shard, that with the higher [`last`](Backup::last) has more.
+    ///
+    /// # Errors
+    /// [`ReplicaError::Refused`] if the folder exists or cannot be written, or a copy cannot be read. The error names its shard.
+    pub async fn back_up_local_copies(
+        &self,
+        to: impl AsRef<Path>,
+        shards: impl IntoIterator<Item = ShardId>,
+    ) -> Result<BTreeMap<ShardId, Backup>, ReplicaError> {
+        let shards: BTreeSet<_> = shards.into_iter().collect();
+        let new = create(to.as_ref()).await?;
+        let map = self.host.map();
+        let mut files = Vec::new();
+        for shard in shards.into_iter().filter(|shard| !map.deleted.contains(shard)) {
+            files.extend(self.save_local(shard, new.clone()).await?.map(|(backup, listed)| (shard, backup, listed)));
+        }
+        finish(new, &map, files).await
+    }
+
+    async fn save_local(
+        &self,
+        shard: ShardId,
+        folder: Arc<NewFolder>,
+    ) -> Result<Option<(Backup, Listed)>, ReplicaError> {
+        let stored = self.host.copies.generations(shard);
+        if stored.is_empty() {
+            return Err(MapError::NoCopy { shard, node: self.id() }.into());
+        }
+        let held = self.follower.hold(shard).await.map_err(failed(shard))?;
+        let mut candidates = Vec::new();
+        for generation in stored {
+            let log = self.host.groups.node().stored_log(shard.group(generation)).await.map_err(failed(shard))?;
+            // An interrupted restore may have left an unused group, with an older state.
+            candidates.extend((log.last.index > LogIndex::ZERO).then_some((!log.is_unused, generation)));
+        }
+        let Some((_, generation)) = candidates.into_iter().max() else { return Ok(None) };
+        let wanted = self.host.map().shards.get(&shard).map(|entry| entry.wanted.len());
+        let save = move |scratch: Scratch<A>| async move {
+            let file = folder::file_of(&folder.part, shard);
+            let backup = scratch.save_copy(generation, &file).await?;
+            drop(held);
+            let listed = blocking(move || {
+                let voters = open_backup(&file).map_err(io::Error::other)?.0.membership.voters().len();
+                Ok(Listed { copies: wanted.unwrap_or(voters).clamp(1, MAX_COPIES), checksum: folder::checksum(&file)? })
+            });
+            Ok(Some((backup, listed.await?.map_err(|error| unwritten(&folder.part, &error))?)))
+        };
+        with_scratch(&self.host, shard, save).await
     }
 
     /// Tries each copy in turn. Returns the shard with what its file has, and the file's checksum.
@@ -83,7 +150,9 @@ impl<A: Replicated> Shards<A> {
                 }
             }
             if Instant::now() >= end {
-                return Err(ReplicaError::Unavailable(format!("no copy of shard {shard} gives a backup: {why}")));
+                return Err(ReplicaError::Unavailable(format!(
+                    "no copy of shard {shard} gives a backup: {why}; `back_up_except` leaves a shard out"
+                )));
             }
             sleep(PAUSE).await;
         }
@@ -111,6 +180,23 @@ impl<A: Replicated> Shards<A> {
         };
         blocking(move || write(&folder, shard, |out| write_backup(view, out))).await
     }
+}
+
+async fn create(to: &Path) -> Result<Arc<NewFolder>, ReplicaError> {
+    let path = to.to_owned();
+    blocking(move || NewFolder::create(&path)).await?.map(Arc::new).map_err(|error| unwritten(to, &error))
+}
+
+/// Lists the `files` in the `folder`, and gives it its name.
+async fn finish(
+    folder: Arc<NewFolder>,
+    map: &Map,
+    files: Vec<(ShardId, Backup, Listed)>,
+) -> Result<BTreeMap<ShardId, Backup>, ReplicaError> {
+    let shards = files.iter().map(|(shard, _, listed)| (*shard, *listed)).collect();
+    let manifest = Manifest { id: rand::random(), shards, deleted: (*map.deleted).clone() };
+    blocking(move || folder.finish(&manifest).map_err(|error| unwritten(&folder.part, &error))).await??;
+    Ok(files.into_iter().map(|(shard, backup, _)| (shard, backup)).collect())
 }
 
 fn unwritten(path: &Path, error: &io::Error) -> ReplicaError {

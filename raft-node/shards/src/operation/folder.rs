@@ -29,7 +29,7 @@ pub(super) struct Manifest {
     pub(super) deleted: BTreeSet<ShardId>,
 }
 
-#[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Listed {
     pub(super) copies: usize,
     /// The CRC-32C of the shard's file. The file's own checksums do not show whose state it has.
@@ -51,21 +51,24 @@ fn open_regular(file: &Path) -> io::Result<File> {
     if file.metadata()?.is_file() { File::open(file) } else { Err(io::Error::other("it is no regular file")) }
 }
 
-/// Reads the manifest of a backup, and checks the files of all its shards.
-pub(super) fn check(folder: &Path) -> Result<Manifest, String> {
-    let failed = |file: &Path, error: io::Error| format!("cannot read {}: {error}", file.display());
+fn unreadable(file: &Path, error: &io::Error) -> String {
+    format!("cannot read {}: {error}", file.display())
+}
+
+pub(super) fn read_manifest(folder: &Path) -> Result<Manifest, String> {
     let (file, mut bytes) = (folder.join(MANIFEST), Vec::new());
     let read = open_regular(&file).and_then(|opened| opened.take(LARGEST_MANIFEST).read_to_end(&mut bytes));
-    read.map_err(|error| failed(&file, error))?;
-    let manifest: Manifest = small_file::decode(FORMAT, &bytes)
-        .ok_or_else(|| format!("{} is damaged, or was written by a newer version", file.display()))?;
-    for (shard, listed) in &manifest.shards {
-        let file = file_of(folder, *shard);
-        if checksum(&file).map_err(|error| failed(&file, error))? != listed.checksum {
-            return Err(format!("{} is damaged, or does not belong to this backup", file.display()));
-        }
+    read.map_err(|error| unreadable(&file, &error))?;
+    small_file::decode(FORMAT, &bytes)
+        .ok_or_else(|| format!("{} is damaged, or was written by a newer version", file.display()))
+}
+
+/// Checks that the `file` of a shard is the one that the manifest has `listed`.
+pub(super) fn check(file: &Path, listed: Listed) -> Result<(), String> {
+    if checksum(file).map_err(|error| unreadable(file, &error))? != listed.checksum {
+        return Err(format!("{} is damaged, or does not belong to this backup", file.display()));
     }
-    Ok(manifest)
+    Ok(())
 }
 
 /// A backup while it is written, in the folder `<to>.part`. That is removed when this is dropped.
@@ -152,7 +155,8 @@ mod tests {
         fs::write(file_of(&part, ShardId(7)), "state").unwrap();
         assert!(NewFolder::create(&to).is_err(), "it is locked");
         folder.finish(&manifest()).unwrap();
-        assert_eq!(check(&to), Ok(manifest()));
+        assert_eq!(read_manifest(&to), Ok(manifest()));
+        assert_eq!(check(&file_of(&to, ShardId(7)), manifest().shards[&ShardId(7)]), Ok(()));
         assert!(NewFolder::create(&to).is_err(), "it exists");
         assert_eq!(fs::read(to.join("map")).unwrap(), [1, 1, 1, 7, 3, 223, 209, 237, 182, 6, 1, 2, 214, 29, 140, 243]);
     }

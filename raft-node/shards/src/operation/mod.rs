@@ -4,9 +4,13 @@
 mod folder;
 mod waiting;
 
+mod scratch;
+mod survey;
+
 mod renewal;
 
 mod backup;
+mod create;
 mod recover;
 mod repair;
 mod restore;

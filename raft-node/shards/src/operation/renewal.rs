@@ -1,21 +1,55 @@
-//! What a restore and a recovery share: a shard begins a new generation, from a group that is founded on this node's disk.
+//! The one way in which a shard gets a new generation: from a group that is founded on this node's disk.
+//!
+//! 1. The map hands out the generation.
+//! 2. The node closes its copy of the shard, if it has one, and founds the group from the file of a backup.
+//! 3. The map enters the generation, unless the shard has got another one meanwhile. This is the commit point.
+//! 4. All nodes set their older copies aside, and the new group fills its other copies.
+//!
+//! Nothing changes an older copy before the commit point. If the call ends earlier, the node's keeper deletes the new group.
 
-use raft_core::{GroupId, NodeId};
+use std::collections::BTreeSet;
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use raft_core::NodeId;
 use raft_node_api::ShardId;
 use raft_node_replica::{ReplicaError, Replicated};
-use raft_node_runtime::GroupError;
 
+use super::scratch::{Scratch, detached, with_scratch};
+use super::survey::Survey;
+use super::waiting::failed;
 use crate::copies::CopyState;
 use crate::handle::Shards;
 use crate::host::Host;
-use crate::map::{Command, Map, MapError};
+use crate::map::{Command, MAX_COPIES, Map, MapError};
+use crate::placement;
 
-/// The error of a call whose work on this node's copy of `shard` has failed.
-pub(super) fn failed(shard: ShardId) -> impl Fn(GroupError) -> ReplicaError {
-    move |error| match error {
-        GroupError::ShuttingDown => ReplicaError::Stopped,
-        error => ReplicaError::Refused(format!("shard {shard}: {error}")),
-    }
+/// What a new generation begins with.
+#[derive(Clone, Debug)]
+pub(super) enum Seed {
+    /// This node's copy of that generation, with its whole log.
+    Copy(u32),
+    Backup(PathBuf),
+    /// The state before the first command.
+    Empty,
+    /// The same, but only while the shard has had no leader, and so has lost nothing.
+    Unused,
+}
+
+/// A new generation that is about to begin.
+pub(super) struct Renewal {
+    pub(super) shard: ShardId,
+    /// The generation in the map, if that has the shard.
+    pub(super) after: Option<u32>,
+    pub(super) generation: u32,
+    pub(super) seed: Seed,
+    pub(super) wanted: Vec<NodeId>,
+    /// Of the generation that is replaced, if the map has one.
+    pub(super) survey: Option<Survey>,
+}
+
+pub(super) fn check_copies(copies: usize) -> Result<(), MapError> {
+    (1..=MAX_COPIES).contains(&copies).ok_or(MapError::Copies)
 }
 
 impl<A: Replicated> Host<A> {
@@ -40,31 +74,79 @@ impl<A: Replicated> Host<A> {
         Ok(groups.into_iter().filter_map(ShardId::of).filter(|(id, _)| *id == shard).map(|(_, it)| it).collect())
     }
 
-    /// Enters the founded `generation` into the map, if the shard's generation there is still `after`. A group that the map
-    /// refuses is deleted. The caller holds the shard.
-    pub(super) async fn renew(
-        &self,
-        shard: ShardId,
-        after: Option<u32>,
-        generation: u32,
-        wanted: Vec<NodeId>,
-    ) -> Result<Result<(), MapError>, ReplicaError> {
-        let command = Command::Renew { shard, after, generation, founder: self.own.id, disk: self.own.disk, wanted };
-        let outcome = self.home.submit(command).await?;
-        if outcome.is_err() {
-            self.delete_for_good(shard.group(generation)).await.map_err(failed(shard))?;
-        }
-        self.newest_map().await.map_err(|error| error.after(Some("the map may have been changed")))?;
-        Ok(outcome)
+    /// Founds the group of a `renewal` on this node's disk.
+    async fn found(self: &Arc<Self>, renewal: &Renewal) -> Result<(), ReplicaError> {
+        let (host, shard, seed) = (self.clone(), renewal.shard, renewal.seed.clone());
+        let group = shard.group(renewal.generation);
+        let found = move |scratch: Scratch<A>| async move {
+            let file = match seed {
+                Seed::Backup(file) => file,
+                Seed::Copy(generation) => {
+                    scratch.save_copy(generation, &scratch.file()).await.map(|_| scratch.file())?
+                }
+                Seed::Empty | Seed::Unused => scratch.save_empty(scratch.file()).await.map(|()| scratch.file())?,
+            };
+            host.groups.node().restore_group(group, &file).await.map(drop).map_err(failed(shard))
+        };
+        with_scratch(self, shard, found).await
     }
 
-    pub(super) async fn delete_for_good(&self, group: GroupId) -> Result<(), GroupError> {
-        let node = self.groups.node().clone();
-        self.groups.delete(group, async move { node.force_delete_group(group).await }).await
+    /// The founding may have taken long, and what was lost before may be back.
+    async fn check_again(&self, renewal: &Renewal) -> Result<(), ReplicaError> {
+        let shard = renewal.shard;
+        if let Some(survey) = &renewal.survey {
+            self.check_silence(survey, shard).await?;
+        }
+        if matches!(renewal.seed, Seed::Unused) && self.newest_map().await?.entry(shard)?.members.is_some() {
+            return Err(ReplicaError::Refused(format!("shard {shard} has got a leader, so it needs no recovery")));
+        }
+        Ok(())
     }
 }
 
 impl<A: Replicated> Shards<A> {
+    /// Gives a shard a new generation in place of the one that the `survey` has found lost. Its `copies` go to nodes that have
+    /// answered. Returns when all of them vote.
+    pub(super) async fn replace_generation(
+        &self,
+        map: &Map,
+        shard: ShardId,
+        copies: usize,
+        seed: Seed,
+        survey: Survey,
+    ) -> Result<(), ReplicaError> {
+        let down: BTreeSet<_> = map.targets().filter(|id| !survey.ready.contains(id)).collect();
+        let nodes = map.targets().count() - down.len();
+        if nodes < copies {
+            return Err(MapError::TooFewNodes { shard, copies, nodes }.into());
+        }
+        let own: Vec<_> = map.targets().filter(|id| *id == self.id() && matches!(seed, Seed::Copy(_))).collect();
+        let wanted = placement::choose(map, shard, copies, &own, &down)?;
+        let after = map.shards.get(&shard).map(|entry| entry.generation);
+        let generation = self.host.reserve_generation().await?;
+        let from = format!("{seed:?}");
+        self.renew(Renewal { shard, after, generation, seed, wanted, survey: Some(survey) }).await??;
+        tracing::warn!(shard = shard.0, generation, from, "the shard goes on in a new generation");
+        self.wait_until_filled(|| [shard].into_iter(), 0).await
+    }
+
+    /// Takes the steps 2 and 3. They go on if the future is dropped.
+    pub(super) async fn renew(&self, renewal: Renewal) -> Result<Result<(), MapError>, ReplicaError> {
+        let (host, follower) = (self.host.clone(), self.follower.clone());
+        detached(&self.host, async move {
+            let _held = follower.hold(renewal.shard).await.map_err(failed(renewal.shard))?;
+            host.found(&renewal).await?;
+            host.check_again(&renewal).await?;
+            let Renewal { shard, after, generation, wanted, .. } = renewal;
+            let command =
+                Command::Renew { shard, after, generation, founder: host.own.id, disk: host.own.disk, wanted };
+            let outcome = host.home.submit(command).await?;
+            host.newest_map().await.map_err(|error| error.after(Some("the map may have been changed")))?;
+            Ok(outcome)
+        })
+        .await
+    }
+
     /// Waits until at most `left` of the renewed `shards` lack copies.
     pub(super) async fn wait_until_filled<I: Iterator<Item = ShardId>>(
         &self,

@@ -1,7 +1,5 @@
 //! Rebuilds one copy, and replaces a lost node. A damaged node is repaired by [`raft_node_cluster::repair`].
 
-use std::time::Duration;
-
 use raft_core::NodeId;
 use raft_node_api::ShardId;
 use raft_node_api::protocol::{Member, NodeStatus};
@@ -11,12 +9,10 @@ use raft_node_replica::{ReplicaError, Replicated};
 use raft_node_runtime::GroupError;
 use tokio::time::{Instant, sleep};
 
-use super::renewal::failed;
-use super::waiting::PAUSE;
+use super::waiting::{PAUSE, failed};
+use crate::condition::ANSWER_WITHIN;
 use crate::handle::Shards;
 use crate::map::MapError;
-
-const ANSWER_WITHIN: Duration = Duration::from_secs(2);
 
 impl<A: Replicated> Shards<A> {
     /// Rebuilds this node's copy of a shard from the other copies, after a failure or damage. The shard commits the removal

@@ -1,9 +1,10 @@
-//! Where copies go, and which of them should lead. Each choice is a function of the map alone. No I/O.
+//! Where copies go, and which of them should lead. Each choice is a function of the map and of the nodes that are down.
+//! No I/O.
 
 #[cfg(test)]
 mod tests;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use raft_core::NodeId;
 use raft_node_api::ShardId;
@@ -47,17 +48,25 @@ fn neighbours(map: &Map, node: NodeId, others: &[NodeId]) -> usize {
     zone(node).map_or(0, |own| others.iter().filter(|other| zone(**other) == Some(own)).count())
 }
 
-/// The best node for a copy beside the `others`: in the zone with the fewest of them, and then with the fewest copies.
-fn best_target(map: &Map, load: &Load, shard: ShardId, others: &[NodeId]) -> Option<NodeId> {
+/// The best node for a copy beside the `others`: one that is not `down`, in the zone with the fewest of the others, and then
+/// with the fewest copies.
+fn best_target(map: &Map, load: &Load, shard: ShardId, others: &[NodeId], down: &BTreeSet<NodeId>) -> Option<NodeId> {
     let mut targets: Vec<NodeId> = map.targets().filter(|id| !others.contains(id)).collect();
     // Among equal nodes each shard takes another, so that no two nodes have all their shards in common.
     let first = (shard.0 as usize).checked_rem(targets.len())?;
     targets.rotate_left(first);
-    targets.into_iter().min_by_key(|id| (neighbours(map, *id, others), load.copies(*id)))
+    targets.into_iter().min_by_key(|id| (down.contains(id), neighbours(map, *id, others), load.copies(*id)))
 }
 
-/// The nodes for the `copies` of a new shard, among them the `given` ones. The first should lead.
-pub(crate) fn choose(map: &Map, shard: ShardId, copies: usize, given: &[NodeId]) -> Result<Vec<NodeId>, MapError> {
+/// The nodes for the `copies` of a new shard, among them the `given` ones. Nodes that are `down` are chosen only if
+/// the others are too few. The first should lead.
+pub(crate) fn choose(
+    map: &Map,
+    shard: ShardId,
+    copies: usize,
+    given: &[NodeId],
+    down: &BTreeSet<NodeId>,
+) -> Result<Vec<NodeId>, MapError> {
     if !(1..=MAX_COPIES).contains(&copies) {
         return Err(MapError::Copies);
     }
@@ -65,9 +74,9 @@ pub(crate) fn choose(map: &Map, shard: ShardId, copies: usize, given: &[NodeId])
     let mut nodes = given.to_vec();
     while nodes.len() < copies {
         let too_few = MapError::TooFewNodes { shard, copies, nodes: nodes.len() };
-        nodes.push(best_target(map, &load, shard, &nodes).ok_or(too_few)?);
+        nodes.push(best_target(map, &load, shard, &nodes, down).ok_or(too_few)?);
     }
-    nodes.sort_by_key(|id| load.leads(*id));
+    nodes.sort_by_key(|id| (down.contains(id), load.leads(*id)));
     Ok(nodes)
 }
 
@@ -82,11 +91,11 @@ pub(crate) fn is_moving(map: &Map, entry: &ShardEntry) -> bool {
 }
 
 /// The next change for the drains, for a balance, or for the spread of the leaders. `None` until the map changes.
-pub(crate) fn next_command(map: &Map) -> Option<Command> {
+pub(crate) fn next_command(map: &Map, down: &BTreeSet<NodeId>) -> Option<Command> {
     let load = Load::of(map);
     let moving = map.shards.values().filter(|entry| is_moving(map, entry)).count();
     let has_room = moving < MAX_MOVES;
-    if let Some(command) = drain(map, &load, has_room) {
+    if let Some(command) = drain(map, &load, has_room, down) {
         return Some(command);
     }
     if map.balances_asked > map.balances_done && has_room {
@@ -104,12 +113,12 @@ fn without(nodes: &[NodeId], node: NodeId) -> Vec<NodeId> {
     nodes.iter().copied().filter(|id| *id != node).collect()
 }
 
-fn drain(map: &Map, load: &Load, has_room: bool) -> Option<Command> {
+fn drain(map: &Map, load: &Load, has_room: bool, down: &BTreeSet<NodeId>) -> Option<Command> {
     map.shards.iter().find_map(|(shard, entry)| {
         let mut leaving = entry.wanted.iter().copied().filter(|id| map.is_draining(*id));
         // A move to a draining node gets another target at once. That node may be dead, and the move would never end.
         let from = leaving.find(|id| if is_moving(map, entry) { !entry.voters().contains(id) } else { has_room })?;
-        let to = best_target(map, load, *shard, &without(&entry.wanted, from))?;
+        let to = best_target(map, load, *shard, &without(&entry.wanted, from), down)?;
         Some(Command::Move { shard: *shard, from, to })
     })
 }
@@ -120,7 +129,7 @@ fn balance(map: &Map, load: &Load) -> Option<Command> {
     let copies = resting.flat_map(|(shard, entry)| entry.wanted.iter().map(move |from| (*shard, entry, *from)));
     let moves = copies.filter(|(_, _, from)| map.disk(*from).is_some()).filter_map(|(shard, entry, from)| {
         let others = without(&entry.wanted, from);
-        let to = best_target(map, load, shard, &others)?;
+        let to = best_target(map, load, shard, &others, &BTreeSet::new())?;
         let parted = neighbours(map, from, &others).checked_sub(neighbours(map, to, &others))?;
         let difference = load.copies(from).saturating_sub(load.copies(to));
         (parted > 0 || difference > 1).then_some(((parted, difference), Command::Move { shard, from, to }))

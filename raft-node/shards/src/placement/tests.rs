@@ -9,9 +9,11 @@ use super::*;
 use crate::map::Reported;
 use crate::map::tests::{SHARD, after, create, drain, ids, lose, move_copy, register, report, with_nodes};
 
+const ALL_UP: BTreeSet<NodeId> = BTreeSet::new();
+
 fn create_all(map: &mut Map, shards: u32, copies: usize) {
     for shard in (0..shards).map(ShardId) {
-        map.apply(Command::Create { shard, nodes: choose(map, shard, copies, &[]).unwrap() }).unwrap();
+        map.apply(Command::Create { shard, nodes: choose(map, shard, copies, &[], &ALL_UP).unwrap() }).unwrap();
     }
 }
 
@@ -30,7 +32,7 @@ fn settle(map: &mut Map) -> usize {
             };
             Command::Report { shard: **shard, generation: 1, members }
         });
-        let Some(command) = next_command(map).or(arrival) else { return moves };
+        let Some(command) = next_command(map, &ALL_UP).or(arrival) else { return moves };
         moves += usize::from(matches!(command, Command::Move { .. }));
         map.apply(command).unwrap();
     }
@@ -50,8 +52,8 @@ fn new_shards_spread_their_copies_and_leaders() {
     assert_eq!(settle(&mut map), 0);
     assert_eq!(spread(&map, Load::copies), 0);
     assert_eq!(spread(&map, Load::leads), 0);
-    assert_eq!(choose(&map, SHARD, 6, &[]), Err(MapError::TooFewNodes { shard: SHARD, copies: 6, nodes: 5 }));
-    assert_eq!(choose(&map, SHARD, 0, &[]), Err(MapError::Copies));
+    assert_eq!(choose(&map, SHARD, 6, &[], &ALL_UP), Err(MapError::TooFewNodes { shard: SHARD, copies: 6, nodes: 5 }));
+    assert_eq!(choose(&map, SHARD, 0, &[], &ALL_UP), Err(MapError::Copies));
 }
 
 #[test]
@@ -68,14 +70,14 @@ fn a_balance_moves_no_more_than_the_new_nodes_get_and_only_when_asked() {
 #[test]
 fn a_move_to_a_node_that_is_drained_gets_another_target() {
     let map = after(with_nodes(5), [create(&[1, 2, 3]), report(1, &[1, 2, 3]), move_copy(3, 4), drain(3), drain(4)]);
-    assert_eq!(next_command(&map), Some(move_copy(4, 5)));
+    assert_eq!(next_command(&map, &ALL_UP), Some(move_copy(4, 5)));
 }
 
 #[test]
 fn a_lost_node_keeps_its_place_until_it_is_drained() {
     let map = after(with_nodes(4), [create(&[1, 2, 3]), lose(3), report(1, &[1, 2]), Command::Balance]);
-    assert_eq!(next_command(&map), Some(Command::Balanced { asked: 1 }));
-    assert_eq!(next_command(&after(map, [drain(3)])), Some(move_copy(3, 4)));
+    assert_eq!(next_command(&map, &ALL_UP), Some(Command::Balanced { asked: 1 }));
+    assert_eq!(next_command(&after(map, [drain(3)]), &ALL_UP), Some(move_copy(3, 4)));
 }
 
 #[test]
@@ -118,4 +120,17 @@ fn a_zone_counts_for_more_than_the_number_of_copies() {
         ids::<Vec<_>>(&[1, 2, 3, 4]).iter().map(|id| Load::of(&map).copies(*id)).collect::<Vec<_>>(),
         [2, 2, 2, 6]
     );
+}
+
+#[test]
+fn a_node_that_is_down_gets_a_copy_only_if_the_others_are_too_few() {
+    let map = after(with_nodes(5), [create(&[1, 2, 3]), report(1, &[1, 2, 3])]);
+    let down = ids(&[4, 5]);
+    assert_eq!(BTreeSet::from_iter(choose(&map, ShardId(1), 3, &[], &down).unwrap()), ids(&[1, 2, 3]));
+    let four = choose(&map, ShardId(1), 4, &[], &down).unwrap();
+    assert!(down.contains(&four[3]), "it does not lead");
+    let draining = after(map, [drain(3)]);
+    for (down, target) in [(4, 5), (5, 4)] {
+        assert_eq!(next_command(&draining, &ids(&[down])), Some(move_copy(3, target)));
+    }
 }

@@ -70,11 +70,6 @@ async fn a_restored_shard_serves_only_with_all_its_copies() {
     until(async || first.host.copies.get(SHARD).is_some()).await;
     assert!(first.local(SHARD).is_none() && !restored.is_finished());
 
-    // Without a map, the node cannot know whether its copy is to stay alone.
-    let (generation, _) = first.host.copies.get(SHARD).unwrap();
-    let without_map = crate::host::Known { phase: crate::host::Phase::Unconfirmed, ..<_>::default() };
-    assert!(!without_map.lets_serve(SHARD, generation, 1) && without_map.lets_serve(SHARD, generation, 2));
-
     cluster.restart(NodeId(3)).await.unwrap();
     restored.await.unwrap().unwrap();
     assert_eq!(first.placement().await.unwrap().shards[&SHARD].voters.len(), 3);

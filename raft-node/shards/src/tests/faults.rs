@@ -33,7 +33,7 @@ async fn a_move_outlasts_its_caller_and_a_crash_of_all_nodes() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn shards_serve_while_the_home_group_has_no_leader_also_after_a_restart() {
+async fn shards_serve_while_the_home_group_has_no_leader_but_not_after_a_restart() {
     let mut cluster = start(4).await;
     let first = node(&cluster, NodeId(1));
     let lone = ShardId(1);
@@ -52,17 +52,17 @@ async fn shards_serve_while_the_home_group_has_no_leader_also_after_a_restart() 
     for id in (1..=4).map(NodeId).filter(|id| !survivors.contains(id)) {
         cluster.crash(id).await.unwrap();
     }
-    let mut sum = 0;
-    for restarts in [false, true] {
-        for id in survivors.into_iter().filter(|_| restarts) {
-            cluster.restart(id).await.unwrap();
-        }
-        for id in survivors {
-            sum += 1;
-            assert_eq!(node(&cluster, id).shard(SHARD).submit(1).await, Ok(sum));
-            assert_eq!(node(&cluster, id).shard(lone).submit(1).await, Ok(sum));
-        }
+    for (sum, id) in (1..).zip(survivors) {
+        assert_eq!(node(&cluster, id).shard(SHARD).submit(1).await, Ok(sum));
+        assert_eq!(node(&cluster, id).shard(lone).submit(1).await, Ok(sum));
     }
+
+    let restarted = cluster.restart(holders[0]).await.unwrap();
+    until(async || restarted.troubles() == [(lone, Trouble::NoMap), (SHARD, Trouble::NoMap)]).await;
+    assert!(restarted.local(lone).is_none());
+    cluster.restart(holders[2]).await.unwrap();
+    assert_eq!(restarted.shard(lone).submit(1).await, Ok(3));
+    until(async || restarted.troubles().is_empty()).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -72,7 +72,7 @@ async fn a_node_that_has_missed_its_removal_reaches_the_shard_while_the_home_gro
     let absent = holders[0];
     until(async || node(&cluster, absent).local(SHARD).is_some()).await;
     assert_eq!(node(&cluster, absent).shard(SHARD).submit(5).await, Ok(5));
-    cluster.crash(absent).await.unwrap();
+    cluster.isolate(absent);
     // All copies move, so that no voter whom the absent node knows can tell it of its removal.
     for (from, to) in holders.iter().zip(&others) {
         node(&cluster, *to).move_copy(SHARD, *from, *to).await.unwrap();
@@ -84,8 +84,14 @@ async fn a_node_that_has_missed_its_removal_reaches_the_shard_while_the_home_gro
     }
     until(async || survivors.iter().all(|id| node(&cluster, *id).raft().leader().borrow().is_none())).await;
 
-    let returned = cluster.restart(absent).await.unwrap();
-    until(async || returned.local(SHARD).is_some()).await;
+    let returned = node(&cluster, absent);
+    let copy = returned.local(SHARD).unwrap();
+    // The call wakes the copy, which then misses its leader.
+    tokio::select! {
+        outcome = copy.ready() => assert!(outcome.is_err()),
+        () = until(async || [copy.raft(), returned.raft()].iter().all(|raft| raft.leader().borrow().is_none())) => {}
+    }
+    cluster.reconnect(absent);
     assert_eq!(returned.shard(SHARD).submit(1).await, Ok(6));
     assert_eq!(returned.shard(SHARD).query(()).await, Ok(6));
 }

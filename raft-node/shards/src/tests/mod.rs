@@ -4,11 +4,13 @@ mod backups;
 mod calls;
 mod directories;
 mod faults;
+mod generations;
 #[cfg(feature = "monitoring")]
 mod monitoring;
 mod moves;
 mod on_disk;
 mod repairs;
+mod ways_out;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

@@ -127,11 +127,11 @@ async fn a_shard_without_a_majority_goes_on_from_its_best_copy() {
     assert_refused(elsewhere, &format!("node {} has the best copy", best.id()));
     assert_refused(too_many, "needs 4 nodes");
 
-    // As if a recovery had begun while the best copy was away, and had been interrupted.
+    // As if a recovery by 0.4.0 had begun while the best copy was away, and had been interrupted.
     let held = behind.follower.hold(SHARD).await.unwrap();
     behind.follower.mark_as_set_aside(SHARD.group(1)).await.unwrap();
     drop(held);
-    until(async || behind.troubles().contains(&(SHARD, Trouble::SetAside))).await;
+    until(async || behind.troubles().iter().any(|(_, trouble)| matches!(trouble, Trouble::Failed(_)))).await;
     assert_refused(behind.recover(SHARD, 3).await, &format!("node {} has the best copy", best.id()));
 
     best.recover(SHARD, 3).await.unwrap();
@@ -218,6 +218,12 @@ fn the_calls_of_an_operator_can_be_spawned(node: Shards<Counter>) {
     tokio::spawn(Shards::start_with_repair(builder));
     tokio::spawn(async move {
         node.back_up("backup").await?;
+        node.back_up_except("backup", [SHARD]).await?;
+        node.back_up_local_copies("backup", node.local_shards()).await?;
+        node.create(SHARD, 3).await?;
+        node.restore("backup").await?;
+        node.restore_shard("backup", SHARD, 3).await?;
+        node.begin_empty(SHARD, 3).await?;
         node.recover(SHARD, 3).await?;
         node.discard_older_copies(SHARD).await?;
         node.repair_copy(SHARD).await?;
