@@ -214,7 +214,10 @@ fn of_voters(
 ) -> Option<Trouble> {
     let vote = |node: &NodeId| nodes.vote(map, shard.group(entry.generation), *node);
     let voters = entry.voters();
-    if voters.iter().all(|node| vote(node) == Vote::Lost) {
+    // A generation that has not served yet leaves all commands in the copies that were set aside.
+    let has_older_copies = (1..entry.generation).contains(&entry.last_served());
+    let learners = entry.members.iter().flat_map(|members| &members.learners);
+    if !has_older_copies && voters.iter().chain(learners).all(|node| vote(node) == Vote::Lost) {
         return Some(Trouble::NoCopies);
     }
     let missing: Vec<_> = voters.iter().copied().filter(|node| vote(node) != Vote::Counts).collect();
@@ -268,6 +271,39 @@ mod monitored {
             if let Some(follower) = self.follower.upgrade() {
                 follower.set_fit_to_lead(is_fit);
             }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::map::tests::{SHARD, after, create, ids, lose, renew, report, with_nodes};
+
+    #[test]
+    fn a_voter_counts_only_if_its_copy_runs() {
+        let no_majority = |missing: &[u64]| Some(Trouble::NoMajority { missing: ids(missing) });
+        // The commands, the nodes that are down, those with a failed copy, and those with an empty one.
+        let cases: [(_, &[u64], &[u64], &[u64], _); _] = [
+            (vec![], &[], &[], &[], None),
+            (vec![], &[], &[3], &[], Some(Trouble::TooFewCopies { running: 2, wanted: 3 })),
+            (vec![], &[1], &[], &[3], no_majority(&[1, 3])),
+            (vec![], &[], &[1], &[2, 3], no_majority(&[1, 2, 3])),
+            (vec![], &[1], &[], &[2, 3], no_majority(&[1, 2, 3])),
+            (vec![lose(1)], &[1], &[], &[2, 3], Some(Trouble::NoCopies)),
+            // The other nodes have set their copies aside.
+            (vec![renew(2, 1, &[1, 2, 3]), lose(1)], &[1], &[], &[], no_majority(&[1])),
+        ];
+        for (commands, down, failed, empty, trouble) in cases {
+            let map = after(after(with_nodes(3), [create(&[1, 2, 3]), report(1, &[1, 2, 3])]), commands);
+            let entry = &map.shards[&SHARD];
+            let defects = |node: u64| {
+                let defect = failed.contains(&node).then_some(Defect::Failed);
+                let defect = defect.or(empty.contains(&node).then_some(Defect::Empty));
+                (NodeId(node), defect.map(|defect| (SHARD.group(entry.generation), defect)).into_iter().collect())
+            };
+            let nodes = Nodes((1..=3).filter(|node| !down.contains(node)).map(defects).collect());
+            assert_eq!(of_voters(&map, SHARD, entry, &nodes, None), trouble, "{down:?}, {failed:?}, {empty:?}");
         }
     }
 }

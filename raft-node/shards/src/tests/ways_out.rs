@@ -10,7 +10,10 @@ use crate::map::Command;
 
 /// Holds up one opening of an application.
 #[derive(Clone, Default)]
-struct Gate(Arc<Mutex<Option<(tokio::sync::oneshot::Sender<()>, mpsc::Receiver<()>)>>>);
+struct Gate(Arc<Mutex<Option<Closed>>>);
+
+/// Tells that the opening has begun, and lets it go on.
+type Closed = (tokio::sync::oneshot::Sender<()>, mpsc::Receiver<()>);
 
 impl Gate {
     /// The future ends when the next opening has begun. That goes on when the sender is dropped.
