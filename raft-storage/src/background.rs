@@ -85,6 +85,12 @@ pub fn free_bytes(path: &Path) -> io::Result<u64> {
     Ok(if disk.f_blocks == 0 { u64::MAX } else { disk.f_bavail.saturating_mul(disk.f_frsize) })
 }
 
+/// The size of the file system of `path`; `u64::MAX` if that is not known.
+pub fn disk_bytes(path: &Path) -> u64 {
+    let bytes = rustix::fs::statvfs(path).map(|disk| disk.f_blocks.saturating_mul(disk.f_frsize));
+    bytes.ok().filter(|bytes| *bytes > 0).unwrap_or(u64::MAX)
+}
+
 #[cfg(all(test, target_os = "linux"))]
 mod tests {
     use super::*;

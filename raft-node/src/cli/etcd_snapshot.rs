@@ -19,7 +19,7 @@ pub(super) fn restore(config: &NodeConfig, file: &Path, raise: Raise) -> Result<
     let store = stopped::store(config)?;
     let stored = store.monitor().progress();
     let restored =
-        stopped::node(config, store)?.restore_state(raise, |out| database.write_state(commands::new_cluster_id(), out));
+        stopped::node(config, store).restore_state(raise, |out| database.write_state(commands::new_cluster_id(), out));
     let last = restored.map_err(|error| stopped::explain(config, error))?;
     Ok((Backup { last, bytes: file.metadata()?.len(), may_be_stale: false }, *stored.borrow()))
 }

@@ -27,7 +27,7 @@ pub(super) fn run(args: &RecoverArgs) -> Result<Done> {
     let store = stopped::store(&config)?;
     let stored = store.monitor().progress();
     let survivor =
-        stopped::node(&config, store)?.survivor_despite_gap().map_err(|error| stopped::explain(&config, error))?;
+        stopped::node(&config, store).survivor_despite_gap().map_err(|error| stopped::explain(&config, error))?;
     let status = survivor.status().clone();
     if status.last_log.index == LogIndex::ZERO {
         bail!("node {id} remembers nothing in {dir}: there is nothing to begin with");

@@ -58,7 +58,7 @@ fn restore_native(
     let stored = store.monitor().progress();
     // The node's first snapshot has the new id and revision. So no start, and no node that joins, sees the old ones.
     let cluster_id = new_cluster_id();
-    let restored = stopped::node(config, store)?
+    let restored = stopped::node(config, store)
         .restore_with(file, raise, |data, out| convert_snapshot(data, out, cluster_id, raise));
     let backup = restored.map_err(|error| stopped::explain(config, error))?;
     Ok((backup, *stored.borrow()))

@@ -11,7 +11,6 @@ use raft_node::config::NodeConfig;
 use raft_node::kv::{KvIdentity, KvStore};
 use raft_node::{Builder, Damage, Fatal, Raft};
 use raft_node_client::Dialler;
-use raft_node_cluster::disk::Disk;
 use raft_node_cluster::node::{ClusterNode, Repairs, Settings};
 use raft_node_kv::commands::Phase;
 use raft_node_kv::service::{Bootstrap, KvService, Rules};
@@ -226,7 +225,7 @@ async fn start(
         let kv_service = KvService::new(router, watched, rules, services.duties.clone(), bootstrap);
         services.application.kv_service.get_or_init(|| kv_service).clone()
     };
-    let kv_service = node.start(builder(config, store)?.tls(tls), serve).await?;
+    let kv_service = node.start(builder(config, store).tls(tls), serve).await?;
 
     let (raft, id) = (kv_service.raft(), config.id);
     let address = raft.address().unwrap_or(config.listen);
@@ -248,11 +247,10 @@ async fn start(
 }
 
 /// Describes the Raft around the `store`.
-fn builder(config: &NodeConfig, store: KvStore) -> Result<Builder<KvStore>> {
+fn builder(config: &NodeConfig, store: KvStore) -> Builder<KvStore> {
     let mut storage = raft_storage::StoreOptions::default();
     storage.engine = config.engine;
     storage.journal.direct_io = config.direct_io;
-    Disk::of(&config.data_dir).context("cannot tell the size of the disk")?.fit(&mut storage);
 
     let mut settings = config.raft.clone();
     if config.etcd.is_some() || store.monitor().progress().borrow().phase != Phase::Off {
@@ -261,7 +259,7 @@ fn builder(config: &NodeConfig, store: KvStore) -> Result<Builder<KvStore>> {
     }
     let scrub = store.scrub();
     let drop_in = config.drop_in.as_ref();
-    Ok(Raft::builder(store)
+    Raft::builder(store)
         .scrub(config.scrub_bytes_per_second, config.scrub_pause)
         .scrub_also(scrub)
         .listen(config.listen)
@@ -281,5 +279,5 @@ fn builder(config: &NodeConfig, store: KvStore) -> Result<Builder<KvStore>> {
             // Another node may forward a transaction that is longer than any native command.
             let max_entry_bytes = settings.max_entry_bytes.max(config.max_entry_bytes);
             *config = raft_core::Config { seed, max_entry_bytes, ..settings };
-        }))
+        })
 }

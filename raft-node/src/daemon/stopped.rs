@@ -8,7 +8,6 @@ use raft_core::NodeId;
 use raft_node::config::NodeConfig;
 use raft_node::kv::{KvError, KvIdentity, KvStore};
 use raft_node::{Builder, Raft, StartError};
-use raft_node_cluster::monitoring::Disk;
 use raft_storage::{Engine, StorageError, Store, StoreOptions, roll_back_manifest};
 use rustix::process::{FlockType, fcntl_getlk};
 
@@ -45,15 +44,14 @@ pub(crate) fn roll_back_copy(config: &NodeConfig) -> Result<()> {
 }
 
 /// A builder with the settings with which the node would be started, except for those of the network.
-pub(crate) fn node(config: &NodeConfig, store: KvStore) -> Result<Builder<KvStore>> {
+pub(crate) fn node(config: &NodeConfig, store: KvStore) -> Builder<KvStore> {
     let NodeConfig { id, cluster, data_dir, peers, raft, engine, .. } = config.clone();
     let mut storage = StoreOptions::default();
     // The engine on the disk counts: `serve --engine` may have chosen another one than the file.
     storage.engine = Engine::found_in(data_dir.join(layout::LOG)).or(engine);
-    Disk::of(&data_dir)?.fit(&mut storage);
     let builder = Raft::builder(store).identity(id, cluster).data_dir(data_dir).peers(peers).storage_options(storage);
     // The program asks the other nodes itself, before it makes or changes any file.
-    Ok(builder.force(true).tune(move |config| *config = raft))
+    builder.force(true).tune(move |config| *config = raft)
 }
 
 /// Adds to the error what has to be done, if the node runs or its data are damaged.

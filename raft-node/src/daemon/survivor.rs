@@ -54,7 +54,7 @@ pub(super) fn finish_interrupted(config: &NodeConfig) -> Result<()> {
     if !is_interrupted(config) {
         return Ok(());
     }
-    let survivor = stopped::node(config, stopped::store(config)?)?.survivor_despite_gap();
+    let survivor = stopped::node(config, stopped::store(config)?).survivor_despite_gap();
     let survivor = survivor.map_err(|error| stopped::explain(config, error))?;
     if !survivor.is_alone() || !survivor.status().membership.learners().is_empty() {
         tracing::warn!("a recovery was interrupted before it took effect, so this node is a member as before");

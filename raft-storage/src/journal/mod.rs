@@ -62,7 +62,8 @@ const LARGE_FRAMES: u64 = 24 << 10;
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct JournalOptions {
-    /// Size up to which segments grow, in bytes; at most 1 GiB. Larger ones cost disk space, and time at open; smaller ones a little throughput. Default: 64 MiB.
+    /// Size up to which segments grow, in bytes; at most 1 GiB, and a 32nd of the disk. Larger ones cost disk space, and time
+    /// at open; smaller ones a little throughput. Default: 64 MiB.
     pub segment_bytes: u64,
     /// Number of obsolete segments that are kept for reuse; further ones are removed. Default: 4.
     pub spare_segments: usize,
@@ -81,6 +82,11 @@ impl Default for JournalOptions {
 }
 
 impl JournalOptions {
+    /// For a disk of so many bytes. A journal has several segments, however little of them is needed.
+    fn for_disk(&self, bytes: u64) -> JournalOptions {
+        JournalOptions { segment_bytes: self.segment_bytes.min(bytes / 32), ..self.clone() }
+    }
+
     fn limit(&self) -> u64 {
         self.segment_bytes.clamp(2 * PAGE as u64, 1 << 30)
     }
@@ -183,6 +189,7 @@ impl JournalStorage {
         copies::check_unmixed(dir, &marks)?;
         create_log_dir(dir)?;
         check_dir(dir, &marks)?;
+        let options = &options.for_disk(crate::background::disk_bytes(dir));
         let accepts_short = if_short == IfShort::Accept;
         let is_meta_short = accepts_short && rocks::copies::is_short(&dir.join(META), &mut marks)?;
         let required = if accepts_short { &marks.without_end() } else { &marks };

@@ -316,3 +316,9 @@ fn only_a_few_pieces_are_kept_and_each_for_its_own_group() {
     assert_eq!(front(2).as_ptr(), fronts[1].as_ptr());
     assert_ne!(front(1).as_ptr(), fronts[0].as_ptr());
 }
+
+#[test]
+fn segments_are_small_on_a_small_disk() {
+    assert_eq!(JournalOptions::default().for_disk(1 << 40), JournalOptions::default());
+    assert_eq!(JournalOptions::default().for_disk(64 << 20).segment_bytes, 2 << 20);
+}

@@ -163,7 +163,7 @@ impl RocksStorage {
     ) -> Result<Self, StorageError> {
         let (begin, catalog) = (Instant::now(), Arc::default());
         open::prepare(dir, identity, marks)?;
-        let options = &options.for_disk(open::disk_bytes(dir));
+        let options = &options.for_disk(crate::background::disk_bytes(dir));
         let (db, incarnation) = open::open(dir, identity, options, format, &catalog, marks)?;
         let Scanned { groups, mut ledger, generation } = scan::scan(&db, options)?;
         tracing::info!(

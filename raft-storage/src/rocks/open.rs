@@ -142,12 +142,6 @@ pub(crate) fn room(dir: &Path) -> u64 {
     crate::background::free_bytes(dir).unwrap_or(u64::MAX)
 }
 
-/// Size of the file system; `u64::MAX` if that is not known.
-pub(super) fn disk_bytes(dir: &Path) -> u64 {
-    let bytes = rustix::fs::statvfs(dir).map(|disk| disk.f_blocks.saturating_mul(disk.f_frsize));
-    bytes.ok().filter(|bytes| *bytes > 0).unwrap_or(u64::MAX)
-}
-
 fn not_a_log(dir: &Path, found: impl Into<String>) -> StorageError {
     StorageError::NotALog { dir: dir.to_owned(), found: found.into() }
 }

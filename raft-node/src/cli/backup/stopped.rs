@@ -11,7 +11,6 @@ use anyhow::{Context as _, Result, ensure};
 use raft_core::{LogIndex, NodeId, SnapshotMeta};
 use raft_node::kv::{KvIdentity, KvOptions, KvStore};
 use raft_node::{Damage, Divergence, Raft, Replies, StateMachine as _};
-use raft_node_cluster::monitoring::Disk;
 use raft_node_runtime::{Reserve, View};
 use raft_storage::{Engine, StoreOptions};
 
@@ -64,7 +63,6 @@ fn save(directory: &Directory, copy: &Path, stale: bool, target: &Target) -> Res
     let open_store = || KvStore::open(copy.join(layout::KV), &identity, &KvOptions::default()).with_context(unreadable);
     let mut storage = StoreOptions::default();
     storage.engine = Some(Engine::found_in(copy.join(layout::LOG)).with_context(no_data)?);
-    Disk::of(copy)?.fit(&mut storage);
     let node = Raft::builder(open_store()?).identity(*id, cluster.clone()).data_dir(copy).peers(peers.clone());
     let survivor = node.storage_options(storage).survivor_despite_gap().with_context(unreadable)?;
 

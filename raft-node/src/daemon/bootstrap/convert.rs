@@ -237,6 +237,6 @@ fn build(
         .with_context(|| format!("cannot write in {}", dir.display()))?;
     identity.write(dir)?;
     schemes::write(config, known)?;
-    Ok(stopped::node(config, stopped::store(config)?)?
+    Ok(stopped::node(config, stopped::store(config)?)
         .found_with(is_restore, |out| database.write_state(cluster_id, out))?)
 }

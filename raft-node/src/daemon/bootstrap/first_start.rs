@@ -27,7 +27,7 @@ pub(super) fn is_blank(config: &NodeConfig) -> bool {
         if !new_cluster::has_log(config) {
             return Ok(store.applied() == LogIndex::ZERO && !dir.join(layout::MARK).exists());
         }
-        let survivor = stopped::node(config, store)?.survivor()?;
+        let survivor = stopped::node(config, store).survivor()?;
         let status = survivor.status();
         // The only voter shows a vote for itself as soon as its log is opened.
         let has_voted = status.voted_for.is_some() && status.membership.voters() != [status.id];

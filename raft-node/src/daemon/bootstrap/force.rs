@@ -75,7 +75,7 @@ fn spend(file: &Path) -> io::Result<()> {
 /// Makes this node the only member, and raises its revision: even the directory of a lone member may be an old copy.
 fn recover(config: &NodeConfig) -> Result<()> {
     stopped::roll_back_copy(config)?;
-    let survivor = stopped::node(config, stopped::store(config)?)?.survivor_despite_gap();
+    let survivor = stopped::node(config, stopped::store(config)?).survivor_despite_gap();
     let survivor = survivor.map_err(|error| stopped::explain(config, error))?;
     if survivor.status().last_log.index == LogIndex::ZERO {
         bail!("--force-new-cluster: this member remembers nothing, so there is nothing to begin with");
