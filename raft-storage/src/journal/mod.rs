@@ -110,7 +110,8 @@ impl JournalOptions {
 ///
 /// The first frame of a segment ends with a *checkpoint*: hard state, log start and last index of every group. So an older segment is needed only as long as a log has entries in
 /// it. Once compaction of the logs has left none in the oldest segment, its file is reused for a later one. A group that is hardly ever written to, or not compacted, would prevent
-/// that. So when less than a quarter of the held bytes is needed, entries *move* from the oldest segment to the newest, along with later writes.
+/// that. So when less than half of the held bytes is needed (with a single group, a quarter), entries *move* from the oldest segment to the newest, along
+/// with later writes.
 ///
 /// # What is noticed, and what is not
 ///
@@ -507,11 +508,11 @@ impl JournalStorage {
         self.plan_moves();
     }
 
-    /// If less than a quarter of the held bytes is needed, plans to move all entries out of the oldest segment.
+    /// If too little of the held bytes is needed, plans to move all entries out of the oldest segment.
     fn plan_moves(&mut self) {
         let needed: u64 = self.logs.values().map(|log| log.bytes).sum();
         let (segments, held) = self.held();
-        if self.moving.is_empty() && segments > FEW_SEGMENTS && needed < held / 4 {
+        if self.moving.is_empty() && segments > FEW_SEGMENTS && is_wasteful(self.logs.len(), needed, held) {
             let index = self.index.read();
             let oldest = index.segments().next().map(|held| held.file.number);
             self.moving = oldest.into_iter().flat_map(|oldest| index.located_in(oldest)).collect();
@@ -628,6 +629,13 @@ impl std::fmt::Debug for JournalStorage {
             .field("poison", self.meta.poison())
             .finish_non_exhaustive()
     }
+}
+
+/// Whether entries should move, if so many `groups` need `needed` of the `held` bytes.
+///
+/// A single group frees its segments in their order, so moving gains it little, and direct writes make it slow.
+fn is_wasteful(groups: usize, needed: u64, held: u64) -> bool {
+    needed < held / if groups > 1 { 2 } else { 4 }
 }
 
 /// Whether this write removes entries from the log, at its beginning or its end.

@@ -322,3 +322,10 @@ fn segments_are_small_on_a_small_disk() {
     assert_eq!(JournalOptions::default().for_disk(1 << 40), JournalOptions::default());
     assert_eq!(JournalOptions::default().for_disk(64 << 20).segment_bytes, 2 << 20);
 }
+
+#[test]
+fn entries_move_sooner_in_a_journal_that_groups_share() {
+    for (groups, needed, moves) in [(1, 24, true), (1, 25, false), (2, 49, true), (2, 50, false)] {
+        assert_eq!(is_wasteful(groups, needed, 100), moves, "{groups} groups need {needed}");
+    }
+}
