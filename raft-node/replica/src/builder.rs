@@ -207,8 +207,8 @@ impl<A: Replicated> ReplicaBuilder<A> {
     /// Serves `/metrics`, `/health`, `/livez`, `/readyz` and the status page at this address, as the program does: over
     /// plain HTTP, to anybody. Needs the feature `monitoring`.
     ///
-    /// The node then also looks after itself. When its disk is nearly full it compacts its log, and it hands leadership
-    /// over when another node is in better health. For that it uses the default topic of [`Raft::reports`].
+    /// The node then also hands leadership over when another node is in better health, as when its own disk is nearly
+    /// full. For that it uses the default topic of [`Raft::reports`].
     #[cfg(feature = "monitoring")]
     pub fn metrics(self, address: SocketAddr) -> Self {
         ReplicaBuilder { metrics: Some(address), ..self }
@@ -255,6 +255,11 @@ impl<A: Replicated> ReplicaBuilder<A> {
     pub fn snapshot_policy(mut self, policy: SnapshotPolicy) -> Self {
         self.settings.snapshots = policy;
         self
+    }
+
+    /// See [`Builder::max_log_bytes`]. All shards of a node share this budget.
+    pub fn max_log_bytes(self, bytes: u64) -> Self {
+        ReplicaBuilder { node: self.node.max_log_bytes(bytes), ..self }
     }
 
     /// See [`Builder::scrub`]. It does not read the database of a [`DiskApp`].

@@ -22,6 +22,7 @@ macro_rules! builder_setters {
             keep_changes(bytes: usize);
             tune(tune: impl FnOnce(&mut $crate::groups::setters::Config) + Send + 'static);
             snapshot_policy(policy: $crate::groups::setters::SnapshotPolicy);
+            max_log_bytes(bytes: u64);
             scrub(bytes_per_second: u64, pause: std::time::Duration);
             storage_options(options: $crate::groups::setters::StoreOptions);
             congestion_control(algorithm: $crate::groups::setters::CongestionControl);

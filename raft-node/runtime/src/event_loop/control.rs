@@ -84,6 +84,11 @@ pub struct GroupStatus {
     pub commit_index: LogIndex,
     /// Whether the group [sleeps](raft_core::Config::quiesce_after): then it costs neither CPU time nor messages.
     pub quiesced: bool,
+    /// About how many bytes of applied entries its log has. A compaction can remove these.
+    pub log_bytes: u64,
+    /// About how many bytes a compaction has to write: those of the last snapshot, or 0 if the state machine has a disk of
+    /// its own.
+    pub compaction_bytes: u64,
 }
 
 impl GroupStatus {
@@ -97,6 +102,8 @@ impl GroupStatus {
             last_index: status.last_log.index,
             commit_index: status.commit_index,
             quiesced: status.quiesced,
+            log_bytes: group.own.snapshots.log.bytes(),
+            compaction_bytes: group.own.snapshots.compaction_bytes(),
         }
     }
 }

@@ -16,6 +16,7 @@ use super::alarms::Alarm;
 use super::commits::Commits;
 use super::handover::Handover;
 use super::held::Held;
+use super::log_budget::Charge;
 use super::ports::{Desk, GroupState, Outlets};
 use crate::base::defaults::STRICT_CATCH_UP_BELOW;
 use crate::base::error::{Fatal, SnapshotError};
@@ -67,6 +68,7 @@ pub(crate) struct Group {
     /// The group's handle, to be cloned for callers.
     pub(crate) raft: Raft,
     pub(crate) alarm: Alarm,
+    pub(crate) charge: Charge,
     /// The group is in the host's list for the next turn, because something has happened in it.
     pub(crate) active: bool,
     /// The group is to be ended after this turn.
@@ -258,6 +260,12 @@ impl Group {
         }
     }
 
+    /// Has the log compacted, because the node's logs exceed their budget. The group needs a turn afterwards.
+    pub(crate) fn shrink_log<T: Transport>(&mut self, now: Instant, node: &mut Outlets<T>) {
+        let task = self.own.snapshots.shrink(now);
+        self.desk(node).order(task);
+    }
+
     /// Takes in reads, unless too many wait already.
     fn read(&mut self, reads: Batch<ReadRequest>) {
         let queued = self.own.applier.waiting_reads();
@@ -399,6 +407,7 @@ impl Group {
             // The core does not take these snapshots over: the entries came first, or there was an election.
             self.own.arrived.drain(..).for_each(|id| self.own.snapshots.ignored(id));
         }
+        self.own.snapshots.log.begins_after(self.driver.core().log_start().index);
         self.own.snapshots.has_applied(self.driver.core().applied_index());
         let task = self.own.snapshots.tidying();
         self.desk(node).order(task);

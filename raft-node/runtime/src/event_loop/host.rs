@@ -21,6 +21,7 @@ use tokio::sync::{mpsc as queue, watch};
 use super::alarms::Alarms;
 use super::control::{Asked, Control, GroupFiles, GroupStatus};
 use super::group::Group;
+use super::log_budget::LogBudget;
 use super::open::{Opened, Reservation, Tools};
 use super::ports::Outlets;
 use crate::base::error::{Fatal, GroupError};
@@ -89,6 +90,7 @@ pub(crate) struct Host<T> {
     alarms: Alarms,
     /// Limits of all groups together, if they [share](Self::share) any.
     budgets: Option<Budgets>,
+    log_budget: LogBudget,
     inlets: Inlets,
     outlets: Outlets<T>,
     tools: Tools,
@@ -122,6 +124,7 @@ impl<T: Transport> Host<T> {
             active: Vec::new(),
             alarms: Alarms::default(),
             budgets: None,
+            log_budget: LogBudget::new(u64::MAX),
             inlets,
             outlets,
             tools,
@@ -230,10 +233,29 @@ impl<T: Transport> Host<T> {
                 group.driver.permit(permit);
                 activate(&mut self.active, group);
             }
+            if self.log_budget.is_exceeded() {
+                self.shrink_logs(now);
+            }
             if self.active.is_empty() {
                 return;
             }
             self.outlets.flush();
+        }
+    }
+
+    /// Has logs compacted, so that the rest is within the budget.
+    fn shrink_logs(&mut self, now: Instant) {
+        let mut excesses = Vec::with_capacity(self.groups.len());
+        for (id, group) in &mut self.groups {
+            // A group whose last compaction has failed may count again by now, although it has had no turn.
+            let excess = group.own.snapshots.excess(now);
+            self.log_budget.charge(&mut group.charge, excess);
+            excesses.push((*id, excess));
+        }
+        for id in self.log_budget.choose(excesses) {
+            let Some(group) = self.groups.get_mut(&id) else { continue };
+            group.shrink_log(now, &mut self.outlets);
+            activate(&mut self.active, group);
         }
     }
 
@@ -286,6 +308,7 @@ impl<T: Transport> Host<T> {
                 if let Some(budgets) = &mut self.budgets {
                     budgets.look(now, id, &mut group.driver);
                 }
+                self.log_budget.charge(&mut group.charge, group.own.snapshots.excess(now));
                 let due = group.deadline();
                 self.alarms.set(now, id, &mut group.alarm, due);
             }
@@ -622,6 +645,11 @@ impl<T: Transport> Host<T> {
         self.budgets = Some(budgets);
     }
 
+    /// Sets the [budget](super::log_budget) of the logs. To be called before a group is installed.
+    pub(crate) fn limit_logs(&mut self, bytes: u64) {
+        self.log_budget = LogBudget::new(bytes);
+    }
+
     /// Adds the home group to the loop, before any other group.
     pub(crate) fn install_home(&mut self, opened: Opened) -> Result<(), GroupError> {
         self.home = Some(opened.group.stopped.subscribe());
@@ -642,6 +670,7 @@ impl<T: Transport> Host<T> {
     fn end(&mut self, id: GroupId, result: Result<(), Arc<Fatal>>) {
         let Some(mut group) = self.groups.remove(&id) else { return };
         self.alarms.clear(id, &mut group.alarm);
+        self.log_budget.charge(&mut group.charge, 0);
         if let Some(budgets) = &mut self.budgets {
             budgets.forget(id, &mut group.driver);
         }

@@ -8,6 +8,7 @@ pub(crate) mod group;
 pub(crate) mod handover;
 mod held;
 pub(crate) mod host;
+pub(crate) mod log_budget;
 pub(crate) mod open;
 pub(crate) mod outbox;
 pub(crate) mod ports;

@@ -22,6 +22,7 @@ use super::control::Asked;
 use super::group::Group;
 use super::handover::Handover;
 use super::held::Held;
+use super::log_budget::Charge;
 use super::ports::GroupState;
 use super::seed;
 use crate::base::advice::Advice;
@@ -44,6 +45,7 @@ use crate::peers::status::{Participation, Standing};
 use crate::snapshot::directory::Directory;
 use crate::snapshot::file::FileReader;
 use crate::snapshot::incoming::Incoming;
+use crate::snapshot::log_size::LogSize;
 use crate::snapshot::manager::Manager;
 use crate::snapshot::names::{kind_of, sync_dir};
 use crate::snapshot::policy::{Ledger, SnapshotPolicy};
@@ -234,6 +236,7 @@ pub(crate) fn open<M: StateMachine>(
     tidy(directory.as_deref(), &log, machine.applied());
     let ledger = Ledger::new(policy, log.log_start.index, machine.applied(), log.bytes)
         .ahead_by(head_start(tools.id, life.group));
+    let log_size = LogSize::new(log.log_start.index, machine.applied(), log.last_index, log.bytes);
     let recovered = log.into_recovered(founders, machine.applied(), restored);
     tracing::info!(group = %life.group, start = %recovered.log_start, last = %recovered.last_index,
         applied = %recovered.applied, term = %recovered.hard_state.current_term, "recovered");
@@ -268,7 +271,7 @@ pub(crate) fn open<M: StateMachine>(
     let own = GroupState {
         life,
         applier: tools.pool.admit(life.group, Applier::new(start)),
-        snapshots: Manager::new(ledger, durable.is_some(), shelf.clone()),
+        snapshots: Manager::new(ledger, log_size, durable.is_some(), shelf.clone()),
         origin: Origin::new(tools.id, life.group, pinned, core.membership().1, home_log.is_some()),
         written: None,
         removed: None,
@@ -308,6 +311,7 @@ pub(crate) fn open<M: StateMachine>(
         participation: Participation::Barred,
         raft: Raft::new(tools.id, life, tools.address, metrics, links),
         alarm: Alarm::default(),
+        charge: Charge::default(),
         active: false,
         over: false,
     };

@@ -140,7 +140,7 @@ impl<T: Transport> Ports for Desk<'_, T> {
         if let Job::Apply { entries, .. } = &job
             && let Some(last) = entries.last_index()
         {
-            self.own.snapshots.ledger.applied(last, entries.byte_len() as u64);
+            self.own.snapshots.applied(last, entries.byte_len() as u64);
         }
         // If the state machine has failed, the job is dropped, and its requests are answered with an unknown outcome.
         if !self.own.applier.submit(job, &mut self.node.spent, self.node.outbox.batch()) {

@@ -59,6 +59,7 @@ pub(crate) struct Start {
     pub(crate) renewed_tls: Option<watch::Receiver<TlsIdentity>>,
     pub(crate) net: NetSettings,
     pub(crate) storage: StoreOptions,
+    pub(crate) max_log_bytes: Option<u64>,
     pub(crate) applier_threads: usize,
     pub(crate) timings: bool,
     pub(crate) forwarding: bool,
@@ -165,6 +166,19 @@ macro_rules! node_settings {
         /// Measures where the time of writes goes: see [`Timings`](crate::Timings), which are part of the [`Metrics`](crate::Metrics). Off by default.
         pub fn timings(mut self, measured: bool) -> Self {
             self.start.timings = measured;
+            self
+        }
+
+        /// The budget for the logs of all groups together, in bytes of entries. Default: a 16th of the disk, and at most
+        /// 128 MiB on a node with many groups.
+        ///
+        /// A group's log counts only as far as it is larger than the group's state, so that no large snapshot is written
+        /// for little gain. Above the budget the node compacts the largest logs, whatever their
+        /// [`SnapshotPolicy`](crate::SnapshotPolicy) says. A member that lacks those entries then gets a snapshot.
+        ///
+        /// The log's files are larger than its entries: allow three times as much.
+        pub fn max_log_bytes(mut self, bytes: u64) -> Self {
+            self.start.max_log_bytes = Some(bytes);
             self
         }
 

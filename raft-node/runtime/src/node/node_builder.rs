@@ -8,12 +8,15 @@ use raft_core::{Config, NodeId};
 use raft_net::{ClientConnection, Inbound, Transport};
 use raft_node_api::StateMachine;
 use raft_storage::Storage;
+use raft_storage::background::disk_bytes;
 use tokio::sync::{Semaphore, mpsc};
 
 use super::home::{self, Home, OpenMachine};
 use super::launch::{self, Begin, CLIENT_QUEUE, ClientService, Start, node_settings};
 use super::scrub;
 use crate::base::error::StartError;
+use crate::base::layout;
+use crate::event_loop::log_budget;
 use crate::event_loop::wiring::Ends;
 use crate::node_handle::Node;
 use crate::node_handle::group_options::GroupOptions;
@@ -201,7 +204,12 @@ impl NodeBuilder {
             self.start.make_room(&Config::new(id, 0));
             budgets = Some(Budgets::new(self.max_cached_bytes));
         }
+        let max_log_bytes = self.start.max_log_bytes;
+        let log_dir = self.start.data_dir.as_ref().map(|dir| dir.join(layout::LOG));
         Ok(Box::new(move |host, ends| {
+            // Only now does the directory exist.
+            let disk_bytes = log_dir.as_deref().map_or(u64::MAX, disk_bytes);
+            host.limit_logs(max_log_bytes.unwrap_or(log_budget::default_limit(budgets.is_some(), disk_bytes)));
             if let Some(budgets) = budgets {
                 host.share(budgets);
             }

@@ -15,6 +15,7 @@ use super::directory::{Directory, Stored};
 use super::event::{Events, SnapshotEvent};
 use super::file::FileHeader;
 use super::holds::{Holds, Wish};
+use super::log_size::LogSize;
 use super::policy::Ledger;
 use super::source::{Growth, Source};
 use super::writers::Shelf;
@@ -25,6 +26,8 @@ use crate::base::metrics::{SnapshotMetrics, count};
 const LOOK_AGAIN: Duration = Duration::from_millis(250);
 /// A full compaction does not wait for a follower that has been silent for so long.
 const AWAY_AFTER: Duration = Duration::from_secs(30);
+/// After an attempt to [shrink](Manager::shrink) the log that has removed nothing, the next one waits for so long.
+const SHRINK_AGAIN_AFTER: Duration = Duration::from_secs(5);
 
 /// What the thread of the state machine is to do for snapshots.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -46,6 +49,7 @@ pub(crate) enum Task {
 /// Invariant: while `making`, the state machine has been told to cut, or the file is being written.
 pub(crate) struct Manager {
     pub(crate) ledger: Ledger,
+    pub(crate) log: LogSize,
     /// Without one there are no snapshots, and the log is never compacted.
     directory: Option<Arc<Directory>>,
     /// Whether the state machine keeps durable state of its own: then the log is compacted up to that, and not up to a
@@ -68,6 +72,10 @@ pub(crate) struct Manager {
     pub(crate) holds: Holds,
     /// A compaction that was put off because followers need the entries: its last entry, and when to try again.
     put_off: Option<(LogIndex, Instant)>,
+    /// Whether the compaction that was put off now goes ahead, whatever followers need.
+    is_forced: bool,
+    /// When the log was last to [shrink](Self::shrink), and where it began then.
+    shrunk: Option<(Instant, LogIndex)>,
     /// Callers that asked for a snapshot, with the index that was applied then: the snapshot must contain it.
     asked: Vec<(LogIndex, oneshot::Sender<Result<LogIndex, SnapshotError>>)>,
     /// Whether the next compaction was asked for by a caller.
@@ -91,7 +99,7 @@ struct Sent {
 }
 
 impl Manager {
-    pub(crate) fn new(ledger: Ledger, machine_is_durable: bool, shelf: Shelf) -> Self {
+    pub(crate) fn new(ledger: Ledger, log: LogSize, machine_is_durable: bool, shelf: Shelf) -> Self {
         let Shelf { directory, events, metrics, .. } = shelf;
         let newest = directory.as_ref().and_then(|directory| directory.newest());
         if let Some(directory) = &directory {
@@ -100,6 +108,7 @@ impl Manager {
         metrics.newest.store(newest.as_ref().map_or(0, |stored| stored.index().0), Ordering::Relaxed);
         Manager {
             ledger,
+            log,
             directory,
             machine_is_durable,
             events,
@@ -112,6 +121,8 @@ impl Manager {
             wanted: Vec::new(),
             holds: Holds::default(),
             put_off: None,
+            is_forced: false,
+            shrunk: None,
             asked: Vec::new(),
             is_asked: false,
             is_full: false,
@@ -141,6 +152,42 @@ impl Manager {
         self.ledger.demand();
         (self.is_asked, self.is_full) = (true, true);
         self.persist()
+    }
+
+    /// Counts entries up to `last`, with `bytes` in all, that were handed to the state machine.
+    pub(crate) fn applied(&mut self, last: LogIndex, bytes: u64) {
+        self.ledger.applied(last, bytes);
+        self.log.applied(last, bytes);
+    }
+
+    /// About how many bytes a compaction writes: those of a snapshot, unless the state machine has a disk of its own.
+    pub(crate) fn compaction_bytes(&self) -> u64 {
+        if self.machine_is_durable { 0 } else { self.size }
+    }
+
+    /// Bytes by which the log is larger than the state, if it can [shrink](Self::shrink) now. Otherwise 0: the logs of
+    /// other groups must not be compacted over and over in its place.
+    pub(crate) fn excess(&self, now: Instant) -> u64 {
+        let is_in_vain = |(at, start)| start == self.log.start() && now < at + SHRINK_AGAIN_AFTER;
+        let has_failed = self.put_off.is_none() && self.shrunk.is_some_and(is_in_vain);
+        if self.directory.is_none() || self.keeps_log || self.ledger.is_waiting() || has_failed {
+            return 0;
+        }
+        // The first snapshot for a follower shows how large the state is while it is written.
+        let written = self.growing.as_ref().map_or(0, |growth| growth.written());
+        self.log.bytes().saturating_sub(self.size.max(self.expected_size).max(written))
+    }
+
+    /// What the state machine is to do now, because the node's logs exceed their budget.
+    ///
+    /// The first call compacts as far as members allow. If they hold that compaction up, the next call completes it,
+    /// and they need a snapshot.
+    pub(crate) fn shrink(&mut self, now: Instant) -> Option<Task> {
+        self.shrunk = Some((now, self.log.start()));
+        let Some((_, again_at)) = &mut self.put_off else { return self.compact_fully() };
+        *again_at = now;
+        self.is_forced = true;
+        None
     }
 
     /// The work that removes the [spare](Directory::remove_spare) files, if there may be any.
@@ -174,6 +221,7 @@ impl Manager {
         if self.put_off.is_none() && !self.ledger.is_waiting() {
             return None;
         }
+        let is_forced = std::mem::take(&mut self.is_forced);
         let directory = self.directory.as_ref()?;
         let durable = if self.machine_is_durable { durable } else { directory.newest()?.index() };
         let due = self.ledger.compact(durable).map(|due| {
@@ -204,6 +252,10 @@ impl Manager {
             let most_bytes = held_at_most(self.ledger.hold_bytes(), size, directory);
             let wish = Wish { start, wanted, is_new: due.is_some(), applied_bytes, most_bytes };
             up_to = up_to.min(self.holds.limit(wish, &followers));
+        }
+        if is_forced && up_to < wanted {
+            tracing::info!(group = %directory.group(), "the log exceeds its budget, and is not kept for a follower");
+            up_to = wanted;
         }
         self.put_off = (up_to < wanted).then_some((wanted, now + LOOK_AGAIN));
         if up_to < wanted && (due.is_none() || up_to <= start) {

@@ -13,6 +13,7 @@ pub(crate) mod file;
 mod holds;
 pub(crate) mod incoming;
 mod link_rate;
+pub(crate) mod log_size;
 pub(crate) mod manager;
 pub(crate) mod names;
 pub(crate) mod policy;

@@ -5,6 +5,9 @@ use std::collections::VecDeque;
 use raft_core::LogIndex;
 
 /// When the log is compacted, and how much of it is kept. Nodes of a cluster may have different policies.
+///
+/// The [budget of the node](crate::NodeBuilder::max_log_bytes) comes first: to stay within it, a node compacts sooner and
+/// keeps less.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SnapshotPolicy {
     /// Entries that are applied from one compaction to the next. 0: entries are not counted. Default: 500 000.

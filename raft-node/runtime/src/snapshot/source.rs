@@ -7,6 +7,7 @@ use std::fs::File;
 use std::io::{self, Read};
 use std::os::unix::fs::FileExt;
 use std::path::PathBuf;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
@@ -44,6 +45,8 @@ pub(crate) struct Growth {
     /// Size of the file in bytes, once it is known. Not in `state`, because its lock may be held while a thread waits
     /// for the disk.
     size: OnceLock<u64>,
+    /// Bytes by which the file has grown. Not in `state`, for the same reason.
+    written: AtomicU64,
     state: Mutex<State>,
     changed: Condvar,
 }
@@ -62,7 +65,14 @@ enum State {
 
 impl Growth {
     fn new(path: PathBuf, header: FileHeader, size: OnceLock<u64>, state: State) -> Arc<Self> {
-        Arc::new(Growth { header, path, size, state: Mutex::new(state), changed: Condvar::new() })
+        Arc::new(Growth {
+            header,
+            path,
+            size,
+            written: AtomicU64::new(0),
+            state: Mutex::new(state),
+            changed: Condvar::new(),
+        })
     }
 
     /// A file that is still empty.
@@ -84,8 +94,14 @@ impl Growth {
         self.size.get().copied()
     }
 
+    /// Bytes by which the file has grown so far.
+    pub(super) fn written(&self) -> u64 {
+        self.written.load(Ordering::Relaxed)
+    }
+
     /// Announces that `by` more bytes can be read.
     pub(super) fn grows(&self, by: u64) {
+        self.written.fetch_add(by, Ordering::Relaxed);
         if let State::Growing(bytes) = &mut *self.state.lock() {
             *bytes += by;
         }

@@ -15,6 +15,8 @@ use crate::base::cancel::CallOff;
 use crate::base::liveness::Presence;
 use crate::base::testing::wait_until;
 
+mod budget;
+
 /// A transport that sends nothing.
 struct Nowhere;
 
@@ -63,7 +65,12 @@ fn shelf(directory: &Arc<Directory>) -> Shelf {
 fn manager(directory: &Arc<Directory>) -> Manager {
     let policy =
         SnapshotPolicy { entries: 100, bytes: 0, keep_entries: 0, keep_bytes: 0, lag_bytes: 500, hold_bytes: 1000 };
-    Manager::new(Ledger::new(policy, LogIndex::ZERO, LogIndex::ZERO, 0), true, shelf(directory))
+    manager_with(policy, directory)
+}
+
+fn manager_with(policy: SnapshotPolicy, directory: &Arc<Directory>) -> Manager {
+    let zero = LogIndex::ZERO;
+    Manager::new(Ledger::new(policy, zero, zero, 0), LogSize::new(zero, zero, zero, 0), true, shelf(directory))
 }
 
 #[test]
@@ -114,7 +121,7 @@ fn a_full_compaction_keeps_only_what_followers_lack_that_are_not_away() {
     let directory = Arc::new(Directory::open(dir.path(), GroupId(1), Arc::default()).unwrap());
     for (at, silent_for, up_to) in [(100, Duration::ZERO, 100), (97, Duration::ZERO, 97), (97, AWAY_AFTER, 100)] {
         let policy = SnapshotPolicy { lag_bytes: 0, ..SnapshotPolicy::default() };
-        let mut manager = Manager::new(Ledger::new(policy, LogIndex::ZERO, LogIndex::ZERO, 0), true, shelf(&directory));
+        let mut manager = manager_with(policy, &directory);
         (1..=100).for_each(|index| manager.ledger.applied(LogIndex(index), 1));
         assert_eq!((manager.task(), manager.compact_fully()), (None, Some(Task::Persist)));
         let others = || (LogIndex(100), vec![FollowerStatus { silent_for, ..follower(2, at, false) }]);
