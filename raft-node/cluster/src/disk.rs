@@ -4,7 +4,6 @@ use std::io;
 use std::path::Path;
 
 use raft_node_runtime::layout;
-use raft_storage::StoreOptions;
 
 /// Bytes that always stay free for the log, which allocates its files in advance and keeps two copies of new entries
 /// for a while. On a disk of less than 2 GiB, an eighth of its size.
@@ -85,9 +84,23 @@ impl Disk {
         FOR_THE_LOG.min(self.size / 8).saturating_add(for_state)
     }
 
-    /// Makes the segments of a journal small enough for what this disk keeps free for the log.
-    pub fn fit(self, log: &mut StoreOptions) {
-        log.journal.segment_bytes = log.journal.segment_bytes.min(self.size / 32);
+    /// The free bytes, split at the `reserve`. `None` while inodes are the limit: freed bytes would give no room, and to
+    /// free them takes new files, for which the last inodes may be gone.
+    pub(crate) fn space(self, reserve: u64) -> Option<Space> {
+        self.scarce_inodes.is_none().then_some(Space { room: self.free.saturating_sub(reserve), reserve })
+    }
+}
+
+/// The free bytes of a disk: those that must stay free, and the `room` beyond them.
+#[derive(Clone, Copy)]
+pub(crate) struct Space {
+    pub(crate) room: u64,
+    reserve: u64,
+}
+
+impl Space {
+    pub(crate) fn is_short(self) -> bool {
+        self.room < self.reserve
     }
 }
 
@@ -105,13 +118,8 @@ mod tests {
     }
 
     #[test]
-    fn the_reserve_and_the_files_of_the_log_are_small_on_a_small_disk() {
+    fn the_reserve_is_small_on_a_small_disk() {
         let [small, large] = [64 << 20, 1 << 40].map(|size| Disk { size, free: size, scarce_inodes: None });
         assert_eq!([small, large].map(|disk| disk.reserve(7 << 20) >> 20), [15, 263]);
-        let [mut on_small, mut on_large] = [(); 2].map(|()| StoreOptions::default());
-        small.fit(&mut on_small);
-        large.fit(&mut on_large);
-        assert_eq!(on_large, StoreOptions::default());
-        assert_eq!(on_small.journal.segment_bytes, 2 << 20);
     }
 }

@@ -238,9 +238,8 @@ mod monitored {
     use std::sync::Weak;
 
     use raft_node_cluster::monitoring::{Overview, Shards};
-    use raft_node_runtime::Raft;
 
-    use super::{Arc, CopyState, Findings, Follower, Host, Mutex, Replicated};
+    use super::{Arc, Findings, Follower, Host, Mutex, Replicated};
 
     /// The node owns its monitor, so this must not own the node.
     pub(super) struct Monitored<A> {
@@ -258,13 +257,6 @@ mod monitored {
             overview.copies = findings.copies;
             overview.leaders = findings.leaders;
             overview
-        }
-
-        fn copies(&self) -> Vec<Raft> {
-            let all = self.host.upgrade().map_or_default(|host| host.copies.all());
-            let running =
-                |(_, state)| if let CopyState::<A>::Open(copy) = state { Some(copy.raft().clone()) } else { None };
-            all.into_iter().filter_map(running).collect()
         }
 
         fn set_fit_to_lead(&self, is_fit: bool) {

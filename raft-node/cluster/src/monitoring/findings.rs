@@ -80,6 +80,11 @@ impl Findings {
         self.shards.get_or_init(|| shards);
     }
 
+    /// The bytes that must stay free on the disk, with what the application needs. `None` before the first look.
+    pub(crate) fn reserve(&self) -> Option<u64> {
+        self.last.lock().disk.map(|(_, reserve)| reserve)
+    }
+
     pub(super) fn overview(&self) -> Option<Overview> {
         self.shards.get().map(|shards| shards.overview())
     }

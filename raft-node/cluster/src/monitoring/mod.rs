@@ -30,7 +30,6 @@ mod exporter;
 #[cfg(test)]
 mod tests;
 
-pub use crate::disk::Disk;
 pub use application::Application;
 pub use exporter::{DurationHistogram, Exporter, HealthDocument, metrics, serve};
 pub use exposition::Exposition;

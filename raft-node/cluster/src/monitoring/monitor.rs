@@ -2,7 +2,6 @@
 //! better.
 
 mod certificate;
-mod free_space;
 mod slow_disk;
 
 use std::convert::Infallible;
@@ -15,12 +14,11 @@ use raft_node_runtime::Raft;
 use tokio::task::JoinHandle;
 
 use self::certificate::Certificate;
-use self::free_space::Space;
 use self::slow_disk::{SlowDisk, Totals};
 use super::findings::{Findings, Problems};
 use super::text::size;
 use super::voters::{Progress, Report, Shortage, Syncs, Voters};
-use crate::disk::UsedUp;
+use crate::disk::{Space, UsedUp};
 
 /// Time between two looks.
 const INTERVAL: Duration = Duration::from_millis(200);
@@ -44,10 +42,6 @@ pub struct Monitor {
     /// The report that is sent next.
     report: Option<Report>,
     handing_over: Option<JoinHandle<()>>,
-    /// As of the last look. `None` while no space is to be freed.
-    space: Option<Space>,
-    home_space: free_space::OfGroup,
-    shards_space: free_space::OfShards,
 }
 
 impl Monitor {
@@ -63,9 +57,6 @@ impl Monitor {
             slow_disk: SlowDisk::default(),
             report: None,
             handing_over: None,
-            space: None,
-            home_space: free_space::OfGroup::default(),
-            shards_space: free_space::OfShards::default(),
         }
     }
 
@@ -83,9 +74,6 @@ impl Monitor {
             }
             if let Some(shards) = self.findings.shards.get() {
                 shards.set_fit_to_lead(!self.priority.1);
-                if let Some(space) = self.space.take() {
-                    self.shards_space.free(|| shards.copies(), space).await;
-                }
             }
             let is_idle = self.resting.1.elapsed() >= IDLE_AFTER;
             // A leader admits writes by the reports of the others, so those must be fresh as soon as there are entries.
@@ -118,14 +106,7 @@ impl Monitor {
         let Ok((disk, needed)) = application.measure_disk(&findings.node.data_dir, status) else { return };
         let reserve = disk.reserve(needed);
         let room = disk.free.saturating_sub(reserve);
-        if disk.scarce_inodes.is_some() {
-            // Freed bytes would give no room. And to free them takes new files, for which the last inodes may be gone.
-            application.set_short_of_space(false);
-        } else {
-            let space = *self.space.insert(Space { room, reserve });
-            application.set_short_of_space(space.is_short());
-            self.home_space.free(raft, status, space, now);
-        }
+        application.set_short_of_space(disk.space(reserve).is_some_and(Space::is_short));
 
         let last = self.report.unwrap_or(Report { can_serve: true, room, clock, is_healthy: true, syncs: None });
         let report = Report { room, clock, ..last }.encode();

@@ -8,7 +8,6 @@ use prometheus_client::encoding::{DescriptorEncoder, EncodeMetric as _};
 use prometheus_client::metrics::MetricType;
 use prometheus_client::metrics::gauge::ConstGauge;
 use raft_node_api::ShardId;
-use raft_node_runtime::Raft;
 
 use super::text::one_line;
 use crate::trouble::{FailureKind, Trouble};
@@ -24,9 +23,6 @@ pub(super) const LOCAL_TROUBLES: &str = "shards.local_troubles";
 /// The shards of a node, as its monitor sees them. The methods return at once, and wake no shard that sleeps.
 pub trait Shards: Send + Sync {
     fn overview(&self) -> Overview;
-
-    /// The copies that run on this node.
-    fn copies(&self) -> Vec<Raft>;
 
     /// While the node is not fit, as with a full disk, its copies are to leave the leadership to others.
     fn set_fit_to_lead(&self, is_fit: bool);

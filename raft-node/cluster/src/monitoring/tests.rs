@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::BytesMut;
-use raft_core::{Entries, LogIndex, NodeId, Status};
+use raft_core::{Entries, LogIndex, NodeId};
 use raft_net::TlsIdentity;
 use raft_net::pki::{CertificateAuthority, DEFAULT_VALIDITY};
 use raft_node_api::{Cut, Replies, StateMachine};
@@ -17,7 +17,7 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 
-use super::{Application, Disk, Findings, Monitor, Node, Overview, Shards, serve};
+use super::{Application, Findings, Monitor, Node, serve};
 
 #[derive(Default)]
 struct Empty(LogIndex);
@@ -119,50 +119,4 @@ async fn any_state_machine_gets_health_the_page_and_the_metrics_of_the_alerts() 
     wait_for(address, "/health", &[" 503 ", "it is stopping"]).await;
     raft.shutdown();
     raft.stopped().await.unwrap();
-}
-
-struct FullDisk;
-
-impl Application for FullDisk {
-    fn measure_disk(&self, _: &Path, _: &Status) -> io::Result<(Disk, u64)> {
-        Ok((Disk { size: 1 << 30, free: 0, scarce_inodes: None }, 0))
-    }
-}
-
-struct OneShard {
-    copy: Raft,
-}
-
-impl Shards for OneShard {
-    fn overview(&self) -> Overview {
-        Overview::default()
-    }
-
-    fn copies(&self) -> Vec<Raft> {
-        vec![self.copy.clone()]
-    }
-
-    fn set_fit_to_lead(&self, _: bool) {}
-}
-
-#[tokio::test]
-async fn a_full_disk_has_the_logs_of_shards_compacted() {
-    let dirs = [(); 2].map(|()| tempfile::tempdir().unwrap());
-    let [(findings, home), (_, copy)] = dirs.each_ref().map(|dir| node(dir.path(), Arc::new(FullDisk)));
-    let (home, copy) = tokio::try_join!(home.start(), copy.start()).unwrap();
-    findings.add_shards(Arc::new(OneShard { copy: copy.clone() }));
-    let mut monitor = Monitor::new(findings, 1);
-    let compacted = async {
-        while copy.status().await.unwrap().log_start.index == LogIndex::ZERO {
-            tokio::time::sleep(Duration::from_millis(20)).await;
-        }
-    };
-    tokio::select! {
-        never = monitor.run(&home) => match never {},
-        outcome = tokio::time::timeout(Duration::from_mins(1), compacted) => outcome.unwrap(),
-    }
-    for raft in [home, copy] {
-        raft.shutdown();
-        raft.stopped().await.unwrap();
-    }
 }

@@ -9,6 +9,7 @@
 //! 4. [`open_group`](ClusterNode::open_group), for any further groups;
 //! 5. [`shut_down`](ClusterNode::shut_down), or [`prepare_repair`](ClusterNode::prepare_repair) after damage.
 
+mod free_space;
 mod groups;
 mod service;
 mod tasks;
@@ -19,6 +20,7 @@ mod monitored;
 use std::path::PathBuf;
 use std::sync::{Arc, OnceLock};
 
+use free_space::FreeSpace;
 use groups::OtherGroups;
 use raft_core::NodeId;
 use raft_net::TlsIdentity;
@@ -157,6 +159,11 @@ impl ClusterNode {
         self.spawn(self.repair.clone().run(raft.clone(), self.settings.repairs == Repairs::WithRestarts));
         #[cfg(feature = "monitoring")]
         self.start_monitor(raft, priority);
+        let reserve = cfg_select! {
+            feature = "monitoring" => self.monitored_reserve(),
+            _ => |disk: crate::disk::Disk| disk.reserve(0),
+        };
+        self.spawn_while_running(raft, FreeSpace::new(node.clone(), raft.clone()).run(data_dir.clone(), reserve));
         self.node.get_or_init(|| node);
         group
     }

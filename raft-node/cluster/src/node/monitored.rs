@@ -10,6 +10,7 @@ use tokio::net::TcpListener;
 use tokio::sync::Notify;
 
 use super::ClusterNode;
+use crate::disk::Disk;
 use crate::monitoring::{self, Application, Findings, Monitor, Shards};
 
 pub(super) struct Monitored {
@@ -62,6 +63,12 @@ impl ClusterNode {
             Some(monitored) => monitoring::with_findings(port, raft, monitored.findings.clone()),
             None => port,
         }
+    }
+
+    /// Tells how many bytes must stay free on a disk. Only a monitor knows what the application needs there.
+    pub(super) fn monitored_reserve(&self) -> impl Fn(Disk) -> u64 + use<> {
+        let findings = self.monitored.get().map(|monitored| monitored.findings.clone());
+        move |disk| findings.as_ref().and_then(|findings| findings.reserve()).unwrap_or(disk.reserve(0))
     }
 
     /// `priority` is the node's configured one, as a leader.

@@ -5,11 +5,13 @@ mod calls;
 mod directories;
 mod faults;
 mod generations;
+mod log_budget;
 #[cfg(feature = "monitoring")]
 mod monitoring;
 mod moves;
 mod on_disk;
 mod repairs;
+mod small_disks;
 mod ways_out;
 
 use std::collections::BTreeSet;
