@@ -75,7 +75,7 @@ pub enum StorageError {
     #[error("cluster name of {0} bytes: it must have 1 to 255")]
     BadClusterName(usize),
     /// Entries are missing in the middle of a log. Restore the node from its peers: remove it, empty the directory, add it again.
-    #[error("group {group}: the log has a gap: expected a record at index {expected}, found the next at {found}")]
+    #[error("{:#}: the log has a gap: expected a record at index {expected}, found the next at {found}", group.name())]
     Gap {
         /// The group whose log it is.
         group: GroupId,
@@ -86,7 +86,7 @@ pub enum StorageError {
         found: LogIndex,
     },
     /// A record of the log is damaged. Restore the node from its peers.
-    #[error("group {group}: the record at index {first} is damaged: {what}")]
+    #[error("{:#}: the record at index {first} is damaged: {what}", group.name())]
     Record {
         /// The group whose log it is.
         group: GroupId,
@@ -118,15 +118,16 @@ pub enum StorageError {
     /// The group was deleted from this store. Its term and vote are forgotten, so this node must not take part in it
     /// again. A [vacated](crate::Storage::vacate) group has this error, too, until it is readmitted.
     #[error(
-        "group {group} was deleted here, and what this node promised in it is forgotten: it can never be opened here again under this id, \
-         unless it was only vacated, and is opened to join"
+        "{:#} was deleted here, and what this node promised in it is forgotten: it can never be opened here again under this id, \
+         unless it was only vacated, and is opened to join",
+        group.name()
     )]
     Deleted {
         /// The group.
         group: GroupId,
     },
     /// A write contradicts the log or the hard state: a defect of the caller. The storage is poisoned.
-    #[error("group {group}: write {seq} is refused: {reason}")]
+    #[error("{:#}: write {seq} is refused: {reason}", group.name())]
     BadWrite {
         /// The group that the write is for.
         group: GroupId,

@@ -68,6 +68,21 @@ number!(
 impl GroupId {
     /// The group of a node that has only one.
     pub const FIRST: GroupId = GroupId(1);
+
+    /// What logs and errors call the group: `7`, or `group 7` with `{:#}`.
+    ///
+    /// An id from 2³² on is that of a shard, whose generation is in the upper half. Its name is
+    /// `shard 3 (generation 1)`, or `shard 3` if the generation is left open. The id's own `Display` is always the
+    /// number, as in the names of directories.
+    pub fn name(self) -> impl fmt::Display {
+        let shard = self.0 as u32;
+        fmt::from_fn(move |f| match (self.0 >> 32) as u32 {
+            0 if f.alternate() => write!(f, "group {self}"),
+            0 => write!(f, "{self}"),
+            u32::MAX => write!(f, "shard {shard}"),
+            generation => write!(f, "shard {shard} (generation {generation})"),
+        })
+    }
 }
 
 /// How far the term leaps at least in a [forced recovery](crate::Raft::recover_alone). No cluster holds so many elections.

@@ -48,4 +48,18 @@ mod tests {
         assert_eq!(ShardId::of(ShardId(u32::MAX).group(1)), Some((ShardId(u32::MAX), 1)));
         assert_eq!(ShardId::of(GroupId::FIRST), None);
     }
+
+    #[test]
+    fn logs_and_errors_name_the_shard_and_directories_keep_the_number() {
+        let cases = [
+            (GroupId(7), "7", "group 7", "7"),
+            (ShardId(3).group(1), "shard 3 (generation 1)", "shard 3 (generation 1)", "4294967299"),
+            (ShardId(0).any_generation(), "shard 0", "shard 0", "18446744069414584320"),
+        ];
+        for (group, in_logs, in_errors, in_paths) in cases {
+            assert_eq!(group.name().to_string(), in_logs);
+            assert_eq!(format!("{:#}", group.name()), in_errors);
+            assert_eq!(group.to_string(), in_paths);
+        }
+    }
 }

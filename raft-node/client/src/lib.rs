@@ -401,7 +401,7 @@ impl Client {
         let why = match self.repeat(node, request, span).await {
             Attempt::Response(Response::Done(body)) => return Ok(body),
             Attempt::Response(Response::BadRequest(why)) => return Err(Error::BadRequest(why)),
-            Attempt::Response(Response::NoGroup) => format!("group {} is not open there", self.inner.group),
+            Attempt::Response(Response::NoGroup) => format!("{:#} is not open there", self.inner.group.name()),
             Attempt::Response(other) => format!("{other:?}"),
             Attempt::MaybeSent(why) if matches!(request, Request::Snapshot { .. }) => {
                 return Err(Error::OutcomeUnknown { why: format!("node {node}: {why}") });

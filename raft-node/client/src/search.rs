@@ -273,7 +273,7 @@ impl Search {
             Response::Refused { later, why } => Verdict::Failed(Error::ChangeRefused { later, why }),
             Response::BadRequest(why) => Verdict::Failed(Error::BadRequest(why)),
             Response::NoGroup => {
-                self.nodes.0.insert(node, format!("group {} is not open there", client.group_id()));
+                self.nodes.0.insert(node, format!("{:#} is not open there", client.group_id().name()));
                 client.turn_from(node);
                 self.without_group.insert(node);
                 let is_nowhere = !self.saw_node && self.without_group.len() >= client.inner.nodes.count();

@@ -359,7 +359,7 @@ impl Replay<'_> {
     }
 
     fn misplaced(&self, segment: u64, group: GroupId, piece: &Piece) -> StorageError {
-        damaged(self.dir, segment, &format!("entry {} of group {group} has no place in its log", piece.first))
+        damaged(self.dir, segment, &format!("entry {} of {:#} has no place in its log", piece.first, group.name()))
     }
 
     fn state(&mut self, group: GroupId) -> &mut Group {
@@ -435,7 +435,7 @@ impl Replay<'_> {
             other => damaged(
                 self.dir,
                 location.segment,
-                &format!("group {group}, the entries from {} on: {}", location.first, other.rule()),
+                &format!("{:#}, the entries from {} on: {}", group.name(), location.first, other.rule()),
             ),
         }
     }

@@ -131,7 +131,7 @@ pub(crate) fn encode_hard_state(key: &Key, state: HardState) -> Vec<u8> {
 }
 
 pub(crate) fn decode_hard_state(key: &[u8], group: GroupId, value: &[u8]) -> Result<HardState, StorageError> {
-    let place = &format!("group {group}: the hard state");
+    let place = &format!("{:#}: the hard state", group.name());
     let mut fields = Fields { rest: unseal(key, value, place)?, place };
     fields.format()?;
     let current_term = Term(fields.u64()?);
@@ -162,7 +162,7 @@ pub(crate) fn encode_founders(key: &Key, founders: &Founders) -> Vec<u8> {
 }
 
 pub(crate) fn decode_founders(key: &[u8], group: GroupId, value: &[u8]) -> Result<Founders, StorageError> {
-    let place = &format!("group {group}: the founders");
+    let place = &format!("{:#}: the founders", group.name());
     let mut fields = Fields { rest: unseal(key, value, place)?, place };
     if fields.format_up_to(RETURNED_FORMAT)? == RETURNED_FORMAT {
         let index = LogIndex(fields.u64()?);
@@ -187,7 +187,7 @@ pub(crate) fn encode_peers(key: &Key, peers: &BTreeMap<NodeId, u128>) -> Vec<u8>
 }
 
 pub(crate) fn decode_peers(key: &[u8], group: GroupId, value: &[u8]) -> Result<BTreeMap<NodeId, u128>, StorageError> {
-    let place = &format!("group {group}: the incarnations of peers");
+    let place = &format!("{:#}: the incarnations of peers", group.name());
     let mut fields = Fields { rest: unseal(key, value, place)?, place };
     fields.format()?;
     let mut peers = BTreeMap::new();
@@ -207,7 +207,7 @@ pub(crate) fn encode_cuts(key: &Key, cuts: &[Cut]) -> Vec<u8> {
 }
 
 pub(crate) fn decode_cuts(key: &[u8], group: GroupId, value: &[u8]) -> Result<Vec<Cut>, StorageError> {
-    let place = &format!("group {group}: the list of truncations");
+    let place = &format!("{:#}: the list of truncations", group.name());
     let mut fields = Fields { rest: unseal(key, value, place)?, place };
     fields.format()?;
     let mut cuts = Vec::new();
@@ -250,7 +250,7 @@ pub(crate) fn encode_log_start(key: &Key, start: &LogStart) -> Vec<u8> {
 }
 
 pub(crate) fn decode_log_start(key: &[u8], group: GroupId, value: &[u8]) -> Result<LogStart, StorageError> {
-    let place = &format!("group {group}: the start of the log");
+    let place = &format!("{:#}: the start of the log", group.name());
     let mut fields = Fields { rest: unseal(key, value, place)?, place };
     let format = fields.format_up_to(START_FORMAT)?;
     let id = LogIndex(fields.u64()?);

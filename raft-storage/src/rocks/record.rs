@@ -115,7 +115,7 @@ impl<'a> Record<'a> {
         }
         if head[0] != FORMAT {
             return Err(StorageError::NewerFormat {
-                place: format!("group {group}: the record at index {first}"),
+                place: format!("{:#}: the record at index {first}", group.name()),
                 found: u32::from(head[0]),
                 supported: u32::from(FORMAT),
             });

@@ -121,7 +121,7 @@ fn scan_meta(db: &DB) -> Result<BTreeMap<GroupId, GroupState>, StorageError> {
 /// The error for a hard state that is older than the log. Every write keeps them in order, so a newer one existed and
 /// is lost, and maybe a vote with it.
 fn lost_hard_state(group: GroupId, what: String) -> StorageError {
-    StorageError::Damaged { place: format!("group {group}: the hard state"), what }
+    StorageError::Damaged { place: format!("{:#}: the hard state", group.name()), what }
 }
 
 fn add(state: &mut GroupState, key: Key, record: &Record<'_>, ledger: &mut Ledger) -> Result<(), StorageError> {

@@ -87,7 +87,7 @@ fn to_numbers(Remains { hard_state, last }: Remains) -> Vec<NodeId> {
 
 fn from_numbers(numbers: &[NodeId], group: GroupId) -> Result<Remains, StorageError> {
     let &[NodeId(term), vote, NodeId(last_index), NodeId(last_term)] = numbers else {
-        let place = format!("group {group}: what is kept of it");
+        let place = format!("{:#}: what is kept of it", group.name());
         return Err(StorageError::Damaged { place, what: "it has the wrong length".to_owned() });
     };
     let hard_state = HardState { current_term: Term(term), voted_for: Some(vote).filter(|vote| vote.0 != 0) };

@@ -12,7 +12,7 @@ use futures_util::stream::{self, FuturesUnordered};
 use futures_util::{StreamExt as _, TryStreamExt as _};
 use raft_core::{GroupId, NodeId};
 use raft_node_api::protocol::{NodeStatus, Request, Response};
-use raft_node_api::{Consistency, ShardId, joining};
+use raft_node_api::{Consistency, joining};
 use raft_node_client::Forwarder;
 use raft_node_runtime::layout;
 use tokio::time::{Instant, sleep};
@@ -99,10 +99,7 @@ impl Departure<'_> {
                 }
             };
             if Instant::now() >= end {
-                return Err(match ShardId::of(group) {
-                    Some((shard, _)) => format!("shard {shard} {why}"),
-                    None => format!("group {group} {why}"),
-                });
+                return Err(format!("{:#} {why}", group.name()));
             }
             sleep(PAUSE).await;
         }

@@ -76,7 +76,7 @@ pub fn backup(requester: Requester<'_>, group: GroupId) {
         target: "audit",
         user = requester.shown_user(),
         address = requester.shown_address(),
-        group = (group != GroupId::FIRST).then_some(group.0),
+        group = (group != GroupId::FIRST).then(|| tracing::field::display(group.name())),
         "backup started"
     );
 }

@@ -28,8 +28,9 @@ pub enum StartError {
     /// A new group was to be opened on a [`Node`](crate::Node) without peers, and its options say neither that it joins
     /// nor who the founders are. Nothing was stored.
     #[error(
-        "group {group} is not on the disk, and this node has no peers: open it with `join(true)` if it runs on other \
-         nodes, or with `founders(..)` to found it"
+        "{:#} is not on the disk, and this node has no peers: open it with `join(true)` if it runs on other \
+         nodes, or with `founders(..)` to found it",
+        group.name()
     )]
     #[non_exhaustive]
     NoFounders {
@@ -146,13 +147,13 @@ impl StartError {
 pub enum GroupError {
     /// The group is open on this node, or being opened, or being stopped: wait for its end ([`Raft::stopped`](crate::Raft::stopped)).
     /// Or it was to be founded from a state, and is on the disk.
-    #[error("group {group} is open already, or exists where a new one is needed")]
+    #[error("{:#} is open already, or exists where a new one is needed", group.name())]
     Exists {
         /// Id of the group.
         group: GroupId,
     },
     /// The group is not open on this node. Or it was to be deleted or recovered, and is not on the disk.
-    #[error("group {group} is not open on this node")]
+    #[error("{:#} is not open on this node", group.name())]
     Unknown {
         /// Id of the group.
         group: GroupId,
@@ -195,8 +196,9 @@ pub enum Fatal {
     /// Another node contradicts an entry that is committed here, so the cluster has two histories. It ends the node,
     /// whose files may hold the only copy of acknowledged writes: keep them.
     #[error(
-        "the log of node {from} conflicts with entry {index} of group {group}, which is committed here: the nodes' histories \
-         differ, as after a disk was reverted, and this one may have the only copy of acknowledged writes"
+        "the log of node {from} conflicts with entry {index} of {:#}, which is committed here: the nodes' histories \
+         differ, as after a disk was reverted, and this one may have the only copy of acknowledged writes",
+        group.name()
     )]
     #[non_exhaustive]
     CommittedConflict {
@@ -356,7 +358,7 @@ pub enum SnapshotFileError {
         found: u32,
     },
     /// A backup holds only the first group, and the data directory has another.
-    #[error("{}: the node has group {group}, but a backup can hold only group 1", dir.display())]
+    #[error("{}: the node has {:#}, but a backup can hold only group 1", dir.display(), group.name())]
     OtherGroup {
         /// The data directory.
         dir: PathBuf,

@@ -487,7 +487,7 @@ impl Group {
     pub(crate) fn end<T: Transport>(mut self, result: Result<(), Arc<Fatal>>, node: &mut Outlets<T>, inbox: Inbox) {
         let group = self.own.life.group;
         if let Err(error) = &result {
-            tracing::error!(%group, %error, "the group stops");
+            tracing::error!(group = %group.name(), %error, "the group stops");
         }
         self.held.take().into_iter().for_each(refuse);
         self.driver.stop(&mut Desk { node, own: &mut self.own });

@@ -289,7 +289,8 @@ impl<T: Transport> Host<T> {
             match self.reception.advance(now, &mut group.participation) {
                 Some(Advance::HasAsked) => group.driver.restart_election_timer(now),
                 Some(Advance::WaitsFor(missing)) => {
-                    tracing::warn!(group = %id, "{}", advice.awaits_founders(&missing, &group.raft.addresses().borrow()));
+                    tracing::warn!(group = %id.name(),
+                        "{}", advice.awaits_founders(&missing, &group.raft.addresses().borrow()));
                 }
                 Some(Advance::SoughtBy(peer)) => tracing::error!("{}", advice.is_sought(self.tools.id, peer)),
                 None => {}
@@ -401,7 +402,7 @@ impl<T: Transport> Host<T> {
     fn deliver(&mut self, now: Instant, id: GroupId, data_dir: u128, messages: Vec<Envelope>) {
         let Some(group) = self.groups.get_mut(&id) else {
             self.strays.fetch_add(messages.len() as u64, Ordering::Relaxed);
-            return tracing::debug!(group = %id, "messages for a group that is not here");
+            return tracing::debug!(group = %id.name(), "messages for a group that is not here");
         };
         if !group.participation.is_free() {
             // This node takes no part yet. The peers send again what matters.
@@ -452,12 +453,12 @@ impl<T: Transport> Host<T> {
             // The core is not told of it, so the next turn discards it.
             group.own.arrived.push(received.id);
             activate(&mut self.active, group);
-            return tracing::debug!(group = %life.group, from = %received.from, "a snapshot that does not count");
+            return tracing::debug!(group = %life.group.name(), from = %received.from, "a snapshot that does not count");
         }
         if matches!(internal, Internal::Core(_) | Internal::Snapshot(SnapshotEvent::Sent { .. }))
             && !group.participation.is_free()
         {
-            return tracing::debug!(group = %life.group, "not while it takes no part");
+            return tracing::debug!(group = %life.group.name(), "not while it takes no part");
         }
         activate(&mut self.active, group);
         group.take_in(now, internal, &mut self.outlets);
@@ -545,7 +546,7 @@ impl<T: Transport> Host<T> {
             if group.participation != Participation::Barred && depends_on_others(group.driver.core()) {
                 group.participation = Participation::Barred;
                 activate(&mut self.active, group);
-                tracing::error!(group = %id, %peer, "{BARRED}");
+                tracing::error!(group = %id.name(), %peer, "{BARRED}");
             }
         }
     }
@@ -614,7 +615,7 @@ impl<T: Transport> Host<T> {
             self.reception.participation(self.tools.now(), group.driver.core())
         };
         if group.participation == Participation::Barred {
-            tracing::error!(group = %id, "{BARRED}");
+            tracing::error!(group = %id.name(), "{BARRED}");
         }
         if shelf.directory.is_some() {
             self.outlets.incoming.add(id, shelf);

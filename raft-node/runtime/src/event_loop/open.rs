@@ -238,7 +238,7 @@ pub(crate) fn open<M: StateMachine>(
         .ahead_by(head_start(tools.id, life.group));
     let log_size = LogSize::new(log.log_start.index, machine.applied(), log.last_index, log.bytes);
     let recovered = log.into_recovered(founders, machine.applied(), restored);
-    tracing::info!(group = %life.group, start = %recovered.log_start, last = %recovered.last_index,
+    tracing::info!(group = %life.group.name(), start = %recovered.log_start, last = %recovered.last_index,
         applied = %recovered.applied, term = %recovered.hard_state.current_term, "recovered");
     let max_unapplied_bytes = config.max_unapplied_bytes;
     let applied_before = digest.as_ref().map_or(LogId::ZERO, |digest| digest.last_applied());
@@ -358,7 +358,8 @@ fn check_emptied(machine: &impl StateMachine, found: &Found, group: GroupId) -> 
     // A crash may have come between a leader's snapshot and the first write of the log.
     let restored = machine.restored().map_or(LogIndex::ZERO, |meta| meta.last.index);
     if has_returned && machine.applied() > restored {
-        let why = format!("group {group} returns to this node without its log: open it with an empty state machine");
+        let why =
+            format!("{:#} returns to this node without its log: open it with an empty state machine", group.name());
         return Err(StartError::Setting(why));
     }
     Ok(())
@@ -366,7 +367,8 @@ fn check_emptied(machine: &impl StateMachine, found: &Found, group: GroupId) -> 
 
 fn warn_of_unreachable(own: NodeId, group: GroupId, founders: &[NodeId], addresses: &Addresses) {
     for id in founders.iter().filter(|id| **id != own && !addresses.contains_key(id)) {
-        tracing::warn!(%group, founder = %id, "it is not among the peers with which this node was started, and cannot be reached");
+        tracing::warn!(group = %group.name(), founder = %id,
+            "it is not among the peers with which this node was started, and cannot be reached");
     }
 }
 
@@ -468,7 +470,7 @@ pub(crate) fn delete_leftovers(data_dir: &Path, storage: &mut impl Storage) -> s
     groups.retain(|group| !known.contains(group));
     groups.retain(|group| matches!(storage.recover(*group), Err(StorageError::Deleted { .. })));
     for group in groups {
-        tracing::info!(%group, "the group is gone: deleting what is left of its snapshots");
+        tracing::info!(group = %group.name(), "the group is gone: deleting what is left of its snapshots");
         delete_snapshots(&folder(data_dir, group))?;
     }
     Ok(())
@@ -493,7 +495,7 @@ pub(crate) fn delete(tools: &Tools, group: GroupId, deletion: Deletion) -> Resul
         seed::settle(&own, false).map_err(StartError::from)?;
         delete_snapshots(&own).map_err(|source| StartError::from(SnapshotFileError::Io { path: own, source }))?;
     }
-    tracing::info!(%group, "group deleted");
+    tracing::info!(group = %group.name(), "group deleted");
     Ok(())
 }
 

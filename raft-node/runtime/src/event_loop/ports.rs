@@ -158,17 +158,19 @@ impl<T: Transport> Ports for Desk<'_, T> {
         let group = self.own.life.group;
         match event {
             Event::BecameLeader { term } => {
-                tracing::info!(%group, %term, "became leader");
+                tracing::info!(group = %group.name(), %term, "became leader");
                 self.own.look_at_members = Instant(0);
             }
-            Event::SteppedDown { term, reason } => tracing::info!(%group, %term, ?reason, "stepped down"),
+            Event::SteppedDown { term, reason } => {
+                tracing::info!(group = %group.name(), %term, ?reason, "stepped down");
+            }
             Event::LeaderChanged { term, leader } => {
                 match leader {
                     Some(leader) => {
-                        tracing::info!(%group, %term, %leader, "leader");
+                        tracing::info!(group = %group.name(), %term, %leader, "leader");
                         self.own.campaign = None;
                     }
-                    None => tracing::info!(%group, %term, "no leader"),
+                    None => tracing::info!(group = %group.name(), %term, "no leader"),
                 }
                 self.node.roster.led_by(group, *term, *leader, &mut self.node.transport);
             }
@@ -176,15 +178,17 @@ impl<T: Transport> Ports for Desk<'_, T> {
                 // Without a majority, a node asks for the same pre-vote at every timeout.
                 let is_repeated = self.own.campaign.replace(*term) == Some(*term) && *pre_vote;
                 if is_repeated {
-                    tracing::debug!(%group, %term, pre_vote, "campaigning");
+                    tracing::debug!(group = %group.name(), %term, pre_vote, "campaigning");
                 } else {
-                    tracing::info!(%group, %term, pre_vote, "campaigning");
+                    tracing::info!(group = %group.name(), %term, pre_vote, "campaigning");
                 }
             }
-            Event::TransferBegun { term, to } => tracing::info!(%group, %term, %to, "handing over"),
-            Event::TransferFailed { term, to } => tracing::warn!(%group, %term, %to, "did not take over in time"),
+            Event::TransferBegun { term, to } => tracing::info!(group = %group.name(), %term, %to, "handing over"),
+            Event::TransferFailed { term, to } => {
+                tracing::warn!(group = %group.name(), %term, %to, "did not take over in time");
+            }
             Event::MembershipChanged { index, settled, membership } => {
-                tracing::info!(%group, %index, voters = ?membership.voters(), outgoing = ?membership.outgoing(),
+                tracing::info!(group = %group.name(), %index, voters = ?membership.voters(), outgoing = ?membership.outgoing(),
                     learners = ?membership.learners(), "membership");
                 self.own.unsettled = Some(*index);
                 self.own.origin.follow(membership);
@@ -194,36 +198,41 @@ impl<T: Transport> Ports for Desk<'_, T> {
             Event::Removed { index } => {
                 if group == GroupId::FIRST {
                     // A later entry may add it again. A node that was away gets both entries, one after the other.
-                    tracing::warn!(%group, %index, "this node has been removed from the cluster; it can be stopped, \
+                    tracing::warn!(group = %group.name(), %index,
+                        "this node has been removed from the cluster; it can be stopped, \
                         unless the list of members shows that it was added again");
                 } else {
                     // The node's other groups still need it.
-                    tracing::info!(%group, %index, "this node has been removed from the group");
+                    tracing::info!(group = %group.name(), %index, "this node has been removed from the group");
                 }
                 self.own.removed = Some(*index);
                 self.own.look_at_members = Instant(0);
                 self.node.roster.removed(group, *index);
             }
-            Event::Truncated { from } => tracing::info!(%group, %from, "uncommitted entries gave way to the leader's"),
-            Event::Rejected { from, reason } => tracing::warn!(%group, %from, ?reason, "input rejected"),
+            Event::Truncated { from } => {
+                tracing::info!(group = %group.name(), %from, "uncommitted entries gave way to the leader's");
+            }
+            Event::Rejected { from, reason } => tracing::warn!(group = %group.name(), %from, ?reason, "input rejected"),
             Event::EntriesLost { leader, index } => {
-                tracing::error!(%group, %leader, %index, "this node has lost entries that it had acknowledged: was its \
+                tracing::error!(group = %group.name(), %leader, %index,
+                    "this node has lost entries that it had acknowledged: was its \
                     disk reverted to an older copy? The leader sends them again");
                 self.own.lost_entries.store(true, Ordering::Relaxed);
                 self.own.was_reverted.store(true, Ordering::Relaxed);
             }
             Event::EntriesRegained { index } => {
-                tracing::info!(%group, %index, "this node has the lost entries again");
+                tracing::info!(group = %group.name(), %index, "this node has the lost entries again");
                 self.own.lost_entries.store(false, Ordering::Relaxed);
             }
             Event::FollowerLostEntries { follower, match_index } => {
-                tracing::error!(%group, %follower, %match_index, "a follower has lost entries that it had acknowledged: \
+                tracing::error!(group = %group.name(), %follower, %match_index,
+                    "a follower has lost entries that it had acknowledged: \
                     was its disk reverted to an older copy? It gets them again");
             }
             &Event::CommittedConflict { from, index } => {
                 self.node.failure = Some(Fatal::CommittedConflict { group, from, index });
             }
-            other => tracing::debug!(%group, ?other, "event"),
+            other => tracing::debug!(group = %group.name(), ?other, "event"),
         }
     }
 

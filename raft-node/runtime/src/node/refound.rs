@@ -65,7 +65,7 @@ impl Node {
         new: GroupId,
     ) -> Result<Backup, GroupError> {
         if old == new {
-            return Err(StartError::Setting(format!("group {old} must be recovered under another id")).into());
+            return Err(StartError::Setting(format!("{:#} must be recovered under another id", old.name())).into());
         }
         self.with_closed(vec![new, old], move |tools| {
             check_new(tools, new)?;
@@ -128,6 +128,6 @@ fn found(
     drop(seeds);
     tools.chore(group, |answer| Chore::BeginAfter(start, answer))?;
     seed::settle(&own, true)?;
-    tracing::info!(%group, %last, "group founded from a state, with this node as its only voter");
+    tracing::info!(group = %group.name(), %last, "group founded from a state, with this node as its only voter");
     Ok(bytes)
 }

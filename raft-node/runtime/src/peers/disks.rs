@@ -124,7 +124,8 @@ impl Disks {
             other => !other.counts_for_a_majority() && !is_from_founder(other),
         };
         if !counts && std::mem::replace(&mut disk.reported, identity) != identity {
-            tracing::error!(%group, peer = %message.from, "the peer is known here with another data directory, and is \
+            tracing::error!(group = %group.name(), peer = %message.from,
+                "the peer is known here with another data directory, and is \
                 ignored. If its disk is lost, remove it from the group, and let it join with an empty storage");
         }
         counts

@@ -86,7 +86,7 @@ impl SnapshotReceiver for Incoming {
         let shelf = self.shelves.lock().get(&header.group).cloned();
         // `presence` is bound first, so that it is dropped last.
         let Some(Shelf { presence, directory: Some(directory), events, metrics, stager }) = shelf else {
-            return Err(format!("group {} is not here", header.group).into());
+            return Err(format!("{:#} is not here", header.group.name()).into());
         };
         let expected = FileHeader { group: header.group, id: header.id, meta: header.meta.clone() };
         let part = directory.part(&expected);
@@ -145,7 +145,8 @@ impl SnapshotReceiver for Incoming {
         }
         claim.progress.reach(offset);
         claim.metrics.incoming.lock().insert(from, claim.progress.clone());
-        tracing::info!(group = %header.group, %from, last = %header.meta.last, bytes = header.size, offset, "a snapshot arrives");
+        tracing::info!(group = %header.group.name(), %from, last = %header.meta.last, bytes = header.size, offset,
+            "a snapshot arrives");
         let parking = Parking { directory: Arc::downgrade(&directory), intake: Some(intake), term: header.term };
         let header = header.clone();
         Ok((offset, Box::new(Sink { events, header, file, offset, parking, claim })))
@@ -368,7 +369,7 @@ fn arrived(
     let id = directory.arrived(&claim.part, claim.expected.clone(), header.size, staged)?;
     count(&claim.metrics.received);
     let SnapshotHeader { term, epoch, meta, .. } = header;
-    tracing::info!(group = %directory.group(), from = %claim.from, last = %meta.last, "a snapshot has arrived");
+    tracing::info!(group = %directory.group().name(), from = %claim.from, last = %meta.last, "a snapshot has arrived");
     let received = SnapshotReceived { from: claim.from, term, epoch, meta, id };
     events.send(SnapshotEvent::Received(received, claim.data_dir));
     Ok(())

@@ -254,7 +254,8 @@ impl Manager {
             up_to = up_to.min(self.holds.limit(wish, &followers));
         }
         if is_forced && up_to < wanted {
-            tracing::info!(group = %directory.group(), "the log exceeds its budget, and is not kept for a follower");
+            tracing::info!(group = %directory.group().name(),
+                "the log exceeds its budget, and is not kept for a follower");
             up_to = wanted;
         }
         self.put_off = (up_to < wanted).then_some((wanted, now + LOOK_AGAIN));

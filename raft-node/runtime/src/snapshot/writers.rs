@@ -111,7 +111,7 @@ impl Make {
         if let Ok(stored) = &made {
             count(&metrics.made);
             let millis = begin.elapsed().as_millis() as u64;
-            tracing::info!(group = %directory.group(), %last, bytes = stored.size, millis, "snapshot made");
+            tracing::info!(group = %directory.group().name(), %last, bytes = stored.size, millis, "snapshot made");
         }
         // A compaction may follow.
         directory.measure_room();

@@ -264,7 +264,7 @@ impl<S: StateMachine> Applier<S> {
         }
         if let (Ok(()), Some(why)) = (&farewell.result, &self.failure) {
             // The loop had removed the group before it failed, or has ended itself: only the farewell can report the failure.
-            tracing::error!(group = %farewell.group, error = %why, "failed while stopping");
+            tracing::error!(group = %farewell.group.name(), error = %why, "failed while stopping");
             farewell.result = Err(why.clone());
         }
         self.shelf.presence.leave(farewell);

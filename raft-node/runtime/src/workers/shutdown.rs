@@ -22,7 +22,7 @@ pub(crate) struct Farewell {
 
 impl Drop for Farewell {
     fn drop(&mut self) {
-        tracing::info!(group = %self.group, "group stopped");
+        tracing::info!(group = %self.group.name(), "group stopped");
         // The loop first: whoever waits for `stopped` may open the group again at once.
         self.inbox.send(News::Gone(self.group));
         self.stopped.send_replace(Stopped(Some(self.result.clone())));

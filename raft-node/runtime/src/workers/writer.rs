@@ -204,7 +204,7 @@ fn report(last: &mut Vec<(Life, WriteSeq)>, inbox: &Inbox) {
 fn look<S: Storage>(storage: &mut S, group: GroupId, begin: &Begin) -> Result<Found, StartError> {
     // A group that was vacated may only be joined: its founding is long past.
     if *begin == Begin::Join && storage.readmit(group)? {
-        tracing::info!(%group, "the group returns to this node");
+        tracing::info!(group = %group.name(), "the group returns to this node");
     }
     let log = storage.recover(group)?;
     let former_last = storage.former_last(group)?;

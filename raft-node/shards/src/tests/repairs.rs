@@ -27,7 +27,7 @@ async fn a_damaged_node_is_repaired_only_when_no_shard_needs_it() {
     let forwarder = &asking.host.groups.home_router().forwarder;
     let departure = Departure { id: damaged, forwarder, others, timeout: Duration::ZERO };
     let refusal = departure.check(&[lone.group(1)].into()).await.unwrap_err();
-    assert!(refusal.starts_with("shard 1 has no majority without this node"), "{refusal}");
+    assert!(refusal.starts_with("shard 1 (generation 1) has no majority without this node"), "{refusal}");
 
     let dir = cluster.data_dir(damaged);
     cluster.crash(damaged).await.unwrap();

@@ -93,7 +93,7 @@ fn copy(data_dir: &Path, group: GroupId, snapshot: &Path, to: &Path) -> Result<B
     let may_be_stale = is_running || !data_dir.join(MARK).exists();
     if may_be_stale {
         tracing::warn!(
-            %group,
+            group = %group.name(),
             %last,
             "the backup is the node's newest snapshot, and lacks any later commands; `Raft::back_up` includes them"
         );

@@ -20,7 +20,7 @@ pub(super) fn administer(raft: &Arc<Raft>, request: Request, by: Requester<'_>, 
     };
     match request {
         Request::Member { change, .. } => {
-            let audited = AuditedChange::new(by, &change, sink.clone());
+            let audited = AuditedChange::new(by, raft.group(), &change, sink.clone());
             raft.change_membership_with((*change).into(), Responder::new(audited, id));
         }
         Request::Transfer { to, .. } => transfer(raft.clone(), to, id, sink.clone()),

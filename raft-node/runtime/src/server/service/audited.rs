@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use raft_core::NodeId;
+use raft_core::{GroupId, NodeId};
 use raft_node_api::protocol::MemberChange;
 
 use crate::base::audit;
@@ -20,8 +20,13 @@ pub(super) struct AuditedChange {
 }
 
 impl AuditedChange {
-    pub(super) fn new(requester: Requester<'_>, change: &MemberChange, sink: Arc<dyn ReplySink>) -> Arc<Self> {
-        let change = audit::Change::begin(requester, describe(change));
+    pub(super) fn new(
+        requester: Requester<'_>,
+        group: GroupId,
+        change: &MemberChange,
+        sink: Arc<dyn ReplySink>,
+    ) -> Arc<Self> {
+        let change = audit::Change::begin(requester, describe(group, change));
         Arc::new(AuditedChange { change: Mutex::new(Some(change)), sink })
     }
 }
@@ -43,7 +48,7 @@ impl ReplySink for AuditedChange {
     }
 }
 
-fn describe(change: &MemberChange) -> String {
+fn describe(group: GroupId, change: &MemberChange) -> String {
     let each = |ids: &[NodeId], what: &str| -> Vec<String> {
         ids.iter().take(SHOWN).map(|id| format!("{} {what}", audit::member(id.0))).collect()
     };
@@ -57,7 +62,7 @@ fn describe(change: &MemberChange) -> String {
     if change.forced {
         text.push_str(" (forced)");
     }
-    text
+    if group == GroupId::FIRST { text } else { format!("in {:#}: {text}", group.name()) }
 }
 
 #[cfg(test)]
@@ -67,6 +72,16 @@ mod tests {
     #[test]
     fn a_hashed_id_is_written_as_at_the_etcd_port() {
         let change = MemberChange { learners: vec![NodeId(12), NodeId(0xab_0000_0001)], ..MemberChange::default() };
-        assert_eq!(describe(&change), "member 12 becomes a learner, member ab00000001 becomes a learner");
+        assert_eq!(
+            describe(GroupId::FIRST, &change),
+            "member 12 becomes a learner, member ab00000001 becomes a learner"
+        );
+    }
+
+    #[test]
+    fn a_change_in_a_shard_names_the_shard() {
+        let change = MemberChange { removed: vec![NodeId(2)], ..MemberChange::default() };
+        let group = raft_node_api::ShardId(3).group(1);
+        assert_eq!(describe(group, &change), "in shard 3 (generation 1): member 2 is removed");
     }
 }

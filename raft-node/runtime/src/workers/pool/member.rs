@@ -177,7 +177,8 @@ impl Member {
             resume(member);
         });
         if let Err(error) = spawned {
-            tracing::warn!(group = %self.group, %error, "no thread to restore a state machine; it is restored on a thread of the pool");
+            tracing::warn!(group = %self.group.name(), %error,
+                "no thread to restore a state machine; it is restored on a thread of the pool");
             return Some(job);
         }
         // The new thread waits for the job.
@@ -225,6 +226,6 @@ fn let_go(machine: Arc<dyn Served>, farewell: Farewell) {
         drop(machine);
     };
     if catch_unwind(AssertUnwindSafe(go)).is_err() {
-        tracing::error!(%group, "a state machine panicked when it was dropped");
+        tracing::error!(group = %group.name(), "a state machine panicked when it was dropped");
     }
 }
