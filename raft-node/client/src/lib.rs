@@ -347,6 +347,25 @@ impl Client {
         postcard::from_bytes(&body).map(printable).map_err(|e| Error::BadAnswer(format!("{e:?}")))
     }
 
+    /// The status of a member that has applied all that was committed before the call. So its members are the present ones.
+    ///
+    /// # Errors
+    /// As for a linearizable [`read`](Self::read).
+    pub async fn current_status(&self) -> Result<NodeStatus, Error> {
+        let span = self.span();
+        let read =
+            Request::Read { group: self.inner.group, consistency: Consistency::Linearizable, query: Bytes::new() };
+        loop {
+            self.run(&read, Copies::AreHarmless, span).await?;
+            // The node that has answered, unless another request has turned from it since.
+            let Some(node) = self.inner.contact.get() else { continue };
+            match self.status(node).await {
+                Err(_) if !span.is_over() => tokio::time::sleep(AGAIN).await,
+                outcome => return outcome,
+            }
+        }
+    }
+
     /// Has one node make a snapshot of what it has applied, and compact its log. Returns the index of the last entry in
     /// it.
     ///
@@ -568,6 +587,9 @@ impl Client {
             match search.judge(self, node, attempt) {
                 Verdict::Done(body) => return Ok((body, search.maybe_done)),
                 Verdict::Failed(error) => return Err(search.after_all(error)),
+                Verdict::Declined(refusal) => {
+                    return Ok((self.ask_others(request, node, span).await.unwrap_or(Err(refusal))?, None));
+                }
                 Verdict::Again => {
                     let next = tokio::time::timeout_at(span.end, self.next_contact(&search)).await;
                     if next == Ok(false) {

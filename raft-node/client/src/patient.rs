@@ -4,13 +4,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use raft_core::GroupId;
+use raft_core::{GroupId, NodeId};
 use raft_net::TlsIdentity;
+use raft_node_api::protocol::{Request, Response};
 use tokio::time::Instant;
 
-use crate::search::Copies;
+use crate::search::{Attempt, Copies};
 use crate::span::Span;
-use crate::{Client, Error, Inner};
+use crate::{AGAIN, Client, Error, Inner};
 
 #[doc(hidden)]
 impl Client {
@@ -60,6 +61,38 @@ impl Client {
     /// The UDP port from which nodes are dialled.
     pub fn port(&self) -> Option<u16> {
         self.inner.nodes.endpoint().local_addr().ok().map(|address| address.port())
+    }
+}
+
+impl Client {
+    /// Offers a query that one node has `declined` to each other node in turn. `None` if no node takes it up.
+    pub(crate) async fn ask_others(
+        &self,
+        query: &Request,
+        declined: NodeId,
+        span: Span,
+    ) -> Option<Result<Bytes, Error>> {
+        let nodes = &self.inner.nodes;
+        let mut others = nodes.in_turn(Some(declined));
+        others.retain(|node| *node != declined);
+        others.sort_by_cached_key(|node| !nodes.is_linked(*node));
+        for node in others {
+            let mut attempt = self.attempt(node, query, span.end, span.end).await;
+            while let Attempt::Response(Response::Busy { retry_after }) = attempt {
+                tokio::time::sleep(retry_after.max(AGAIN).min(span.left())).await;
+                attempt = self.attempt(node, query, span.end, span.end).await;
+            }
+            let outcome = match attempt {
+                Attempt::Response(Response::Done(answer)) => Ok(answer),
+                Attempt::Response(Response::BadRequest(why)) => Err(Error::BadRequest(why)),
+                _ if span.is_over() => break,
+                _ => continue,
+            };
+            self.turn_from(declined);
+            self.inner.contact.set(node);
+            return Some(outcome);
+        }
+        None
     }
 }
 

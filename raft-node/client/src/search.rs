@@ -56,6 +56,8 @@ impl From<LinkError> for Attempt {
 pub(crate) enum Verdict {
     Done(Bytes),
     Failed(Error),
+    /// The node's program cannot answer the query. That of another node may.
+    Declined(Error),
     /// Try the next node at once.
     Again,
     /// Every node was tried: wait first.
@@ -82,6 +84,8 @@ pub(crate) enum Copies {
 pub(crate) struct Purpose {
     /// Whether [`Response::Done`] shows that the node leads: for a write, or a change of the membership.
     is_change: bool,
+    /// Whether any member can carry it out.
+    is_query: bool,
     /// Whether to wait for a node as long as it is alive: a write is not done sooner by asking again, and a change of
     /// the membership or a transfer takes as long as it takes.
     is_patient: bool,
@@ -90,7 +94,8 @@ pub(crate) struct Purpose {
 impl Purpose {
     pub(crate) fn of(request: &Request) -> Self {
         let is_change = matches!(request, Request::Write { .. } | Request::Member { .. });
-        Purpose { is_change, is_patient: is_change || matches!(request, Request::Transfer { .. }) }
+        let is_query = matches!(request, Request::Read { .. });
+        Purpose { is_change, is_query, is_patient: is_change || matches!(request, Request::Transfer { .. }) }
     }
 
     /// The time of an attempt that begins at `start`, if that of the request lasts until `end`.
@@ -214,6 +219,10 @@ impl Search {
                 self.nodes.0.insert(node, why);
                 self.again(client)
             }
+            // The reply is too long for this client. The session tells the next attempt that the command was applied.
+            Attempt::Unusable(why) if client.inner.is_patient && self.copies == Copies::AreRecognised => {
+                self.unknown(client, node, why)
+            }
             Attempt::Unusable(why) => Verdict::Failed(Error::BadAnswer(why)),
             Attempt::MaybeSent(why) => {
                 self.saw_connection = true;
@@ -268,6 +277,9 @@ impl Search {
                 if client.inner.is_patient && self.copies == Copies::AreRecognised =>
             {
                 self.again_after(REFUSED_FOR, node, why)
+            }
+            Response::Refused { later: false, why } if client.inner.is_patient && self.purpose.is_query => {
+                Verdict::Declined(Error::ChangeRefused { later: false, why })
             }
             Response::TooLarge { size, limit } => Verdict::Failed(Error::TooLarge { size, limit }),
             Response::Refused { later, why } => Verdict::Failed(Error::ChangeRefused { later, why }),

@@ -21,8 +21,8 @@ pub enum ReplicaError {
     /// The command has taken effect once, or may yet, or never will. To submit it again makes a second command.
     #[error("the outcome is unknown, it may or may not take effect: {0}")]
     OutcomeUnknown(String),
-    /// The command has taken effect, but its reply cannot be encoded or decoded; or the reply had to be sent again, and
-    /// was too long to be kept (16 KiB).
+    /// The command has taken effect, but its reply cannot be encoded or decoded, or is too long to be sent (64 MiB); or
+    /// the reply had to be sent again, and was too long to be kept (16 KiB).
     #[error("the command was applied, but its reply is lost: {0}")]
     ReplyLost(String),
     /// Only from `Leadership::submit`: the task's term is over. The command has no effect.

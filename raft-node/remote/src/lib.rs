@@ -41,4 +41,5 @@ pub use changes::RemoteChanges;
 pub use error::ReplicaError;
 pub use raft_core::LogIndex;
 pub use raft_net::{TlsIdentity, pki};
+pub use raft_node_api::ShardId;
 pub use remote::{Remote, RemoteOptions};

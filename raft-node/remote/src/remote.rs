@@ -18,7 +18,7 @@ use tokio::task::JoinSet;
 
 use crate::error::ReplicaError;
 use crate::sessions::Pool;
-use crate::{format, wire};
+use crate::wire;
 
 /// The same as for a `Replica`: long enough for an election, and for the first start of a cluster.
 const TIMEOUT: Duration = Duration::from_secs(30);
@@ -175,10 +175,8 @@ impl<C, R, Q, A> Remote<C, R, Q, A> {
         Remote { inner: self.inner.clone(), commands: PhantomData, queries: PhantomData }
     }
 
-    /// A client of another group, over the same connections. Keep it: it has its own sessions, and knows its own leader.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn in_group(&self, group: GroupId) -> Self {
+    /// A client of another group, over the same connections. It has its own sessions, and knows its own leader.
+    fn in_group(&self, group: GroupId) -> Self {
         let client = self.client();
         Self::new(self.inner.connections.clone(), client.patient(group, client.timeout()))
     }
@@ -209,7 +207,7 @@ impl<C: Serialize, R: DeserializeOwned, Q, A> Remote<C, R, Q, A> {
     /// taken effect exactly once. In any case it takes effect at most once.
     ///
     /// Commands that are in progress together are applied in any order. A client has up to 1024 of them, and more wait.
-    /// An encoded command may have 8 MiB, and 100 levels of nesting.
+    /// An encoded command may have 8 MiB, and 100 levels of nesting. A reply may have just under 64 MiB.
     ///
     /// Dropping the future is safe, but does not withdraw the command: that is like [`ReplicaError::OutcomeUnknown`].
     ///
@@ -225,10 +223,8 @@ impl<C: Serialize, R: DeserializeOwned, Q, A> Remote<C, R, Q, A> {
     /// # Errors
     /// As for `submit`.
     pub async fn submit_with_index(&self, command: C) -> Result<(LogIndex, R), ReplicaError> {
-        let command = format::encode(format::COMMAND, &command)
-            .map_err(|why| ReplicaError::Refused(format!("the command cannot be encoded: {why}")))?;
-        let reply = self.inner.sessions.submit(&self.client(), &command).await?;
-        format::decode_reply(&reply).map_err(ReplicaError::ReplyLost)
+        let command = wire::encode_command(&command)?;
+        wire::decode_reply(&self.inner.sessions.submit(&self.client(), &command).await?)
     }
 }
 
@@ -262,10 +258,7 @@ impl<C, R, Q: Serialize, A: DeserializeOwned> Remote<C, R, Q, A> {
     }
 
     async fn run_query(&self, query: Q, consistency: Consistency) -> Result<(LogIndex, A), ReplicaError> {
-        let body = format::encode(wire::QUERY, &query)
-            .map_err(|why| ReplicaError::Refused(format!("the query cannot be encoded: {why}")))?;
-        let answer = self.ask(body.into(), consistency).await?;
-        format::decode_reply(&answer)
-            .map_err(|why| ReplicaError::Refused(format!("the answer cannot be decoded: {why}")))
+        let body = wire::encode_query(&query)?;
+        wire::decode_answer(&self.ask(body.into(), consistency).await?)
     }
 }

@@ -19,6 +19,7 @@ use raft_net::harmless;
 use serde::de::{DeserializeOwned, IgnoredAny};
 use serde::{Deserialize, Serialize};
 
+use crate::error::ReplicaError;
 use crate::format;
 
 const SUBMIT: [u8; 4] = *b"\xf5rs1";
@@ -30,6 +31,10 @@ const FAMILY: [u8; 2] = *b"\xf5r";
 
 /// Most levels of lists, maps, structs and variants in a client's value. Each level takes stack on every node.
 const DEEPEST: usize = 100;
+/// Longest query, in bytes. A node's port takes no longer one.
+const QUERY_BYTES: usize = 64 << 10;
+/// Longest reply to a command, in bytes. With its framing, it fits into the longest response that a client takes.
+const REPLY_BYTES: usize = (64 << 20) - 64;
 /// Longest answer to a query, in bytes.
 pub const ANSWER_BYTES: usize = 32 << 20;
 
@@ -74,6 +79,31 @@ impl<'a> Submission<'a> {
     }
 }
 
+/// A caller's command, for a [`Submission`].
+pub fn encode_command(command: &impl Serialize) -> Result<Vec<u8>, ReplicaError> {
+    format::encode(format::COMMAND, command)
+        .map_err(|why| ReplicaError::Refused(format!("the command cannot be encoded: {why}")))
+}
+
+/// The index and the reply of a command that was applied.
+pub fn decode_reply<R: DeserializeOwned>(reply: &[u8]) -> Result<(LogIndex, R), ReplicaError> {
+    if reply.len() > REPLY_BYTES {
+        return Err(ReplicaError::ReplyLost(format!("it has more than {REPLY_BYTES} bytes")));
+    }
+    format::decode_reply(reply).map_err(ReplicaError::ReplyLost)
+}
+
+/// The body of a read with a caller's query.
+pub fn encode_query(query: &impl Serialize) -> Result<Vec<u8>, ReplicaError> {
+    encode_within(QUERY_BYTES, &QUERY, query)
+        .map_err(|why| ReplicaError::Refused(format!("the query cannot be encoded: {why}")))
+}
+
+/// Reads what [`encode_answer`] has written.
+pub fn decode_answer<A: DeserializeOwned>(answer: &[u8]) -> Result<(LogIndex, A), ReplicaError> {
+    format::decode_reply(answer).map_err(|why| ReplicaError::Refused(format!("the answer cannot be decoded: {why}")))
+}
+
 /// Like [`format::decode`], for a client's bytes. A value that is nested too deeply would overflow the stack, which ends
 /// the process. The decoder's own limit does not count the variants of enums.
 pub fn decode_untrusted<T: DeserializeOwned>(tag: [u8; 4], bytes: &[u8]) -> Result<T, String> {
@@ -89,7 +119,7 @@ pub fn decode_untrusted<T: DeserializeOwned>(tag: [u8; 4], bytes: &[u8]) -> Resu
     }
 }
 
-/// The answer to a query that has read the state at `index`. [`format::decode_reply`] reads it.
+/// The answer to a query that has read the state at `index`.
 pub fn encode_answer<T: Serialize>(index: LogIndex, answer: &T) -> Result<Vec<u8>, String> {
     encode_within(ANSWER_BYTES, &index.0.to_le_bytes(), answer)
 }

@@ -45,7 +45,7 @@ pub struct ReplicaBuilder<A> {
     opener: Opener<A>,
     state: State<A>,
     pub(super) shared: Arc<Shared>,
-    settings: ReplicaSettings<A>,
+    pub(super) settings: ReplicaSettings<A>,
     tls: Option<TlsIdentity>,
     renewed_tls: Option<watch::Receiver<TlsIdentity>>,
     peers: BTreeMap<NodeId, String>,

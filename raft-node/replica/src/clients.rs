@@ -17,6 +17,8 @@ use raft_node_remote::wire;
 use raft_node_runtime::server::{Taker, Ticket};
 use tokio::runtime::Handle;
 
+pub(super) use self::reads::WAIT_FOR;
+pub(super) use self::writes::Checked;
 #[cfg(any(test, feature = "fuzzing"))]
 pub(super) use self::writes::normalise;
 use super::error::ReplicaError;
@@ -60,11 +62,11 @@ impl<A: Application> Clients<A> {
 
     async fn serve(self: Arc<Self>, requests: Vec<(Ticket, Request)>) {
         let Some((first, _)) = requests.first() else { return };
-        let served = self.rights.check_served(self.caller(first.caller()));
+        let of_group = self.rights.check_group(self.caller(first.caller()));
         let (mut writes, mut stale, mut linearizable) = (Vec::new(), Vec::new(), Vec::new());
         for (ticket, request) in requests {
             if is_remote(&request)
-                && let Err(refusal) = &served
+                && let Err(refusal) = &of_group
             {
                 refuse(ticket, refusal.clone());
                 continue;
@@ -129,11 +131,19 @@ fn admin_call(request: &Request) -> Option<Admin> {
 
 /// Tells the client why its call has no effect. A `Remote` repeats a command after [`ReplicaError::Unavailable`].
 fn refuse(ticket: Ticket, error: ReplicaError) {
-    let short = |why: String| why.chars().take(REFUSAL_CHARS).collect();
     ticket.respond(&match error {
         ReplicaError::Stopped => Response::ShuttingDown,
-        ReplicaError::Unavailable(why) => Response::Refused { later: true, why: short(why) },
-        ReplicaError::Refused(why) => Response::BadRequest(short(why)),
-        other => Response::BadRequest(short(other.to_string())),
+        ReplicaError::Unavailable(why) => Response::Refused { later: true, why: short(&why) },
+        ReplicaError::Refused(why) => Response::BadRequest(short(&why)),
+        other => Response::BadRequest(short(&other.to_string())),
     });
+}
+
+/// Tells the client why this node's program cannot answer a query or a poll. A `Remote` then asks the other nodes.
+fn decline(ticket: Ticket, why: &str) {
+    ticket.respond(&Response::Refused { later: false, why: short(why) });
+}
+
+fn short(why: &str) -> String {
+    why.chars().take(REFUSAL_CHARS).collect()
 }

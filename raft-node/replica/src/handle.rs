@@ -33,7 +33,7 @@ use super::{format, members, reads, route};
 /// or not. Calls wait through elections, and give up after the [timeout](crate::ReplicaBuilder::timeout).
 pub struct Replica<A> {
     pub(super) node: Arc<Node>,
-    state: State<A>,
+    pub(super) state: State<A>,
 }
 
 /// The parts of a replica that do not depend on the type of its application.
@@ -149,6 +149,17 @@ impl<A: Replicated> Replica<A> {
         let command = format::encode(format::COMMAND, &command).map_err(|why| refused("encoded", why))?;
         // In the log, such a command would stop all nodes.
         format::decode::<A::Command>(format::COMMAND, &command[..]).map_err(|why| refused("decoded again", why))?;
+        self.wait_until_applicable(version, needs_time, attempts).await?;
+        Ok(command)
+    }
+
+    /// Waits until all members can apply a command that needs this `version`, and perhaps the agreed time.
+    pub(super) async fn wait_until_applicable(
+        &self,
+        version: u32,
+        needs_time: bool,
+        attempts: &Attempts<'_>,
+    ) -> Result<(), ReplicaError> {
         let Node { shared, versions, .. } = &*self.node;
         if version > 0 && version > shared.events.required_version() {
             // Boxed: the future is large and rarely needed.
@@ -157,7 +168,7 @@ impl<A: Replicated> Replica<A> {
         if needs_time && !shared.clock.is_on() {
             Box::pin(shared.clock.wait_until_on(attempts)).await?;
         }
-        Ok(command)
+        Ok(())
     }
 
     /// Runs `query` on this node's state, once that has every command that was acknowledged, on any node, before the

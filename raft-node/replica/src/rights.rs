@@ -51,6 +51,8 @@ pub(super) enum Queried {
     InBackground(JoinHandle<Result<Vec<u8>, ReplicaError>>),
     /// The node has too many queries in the background.
     NoRoom,
+    /// This node's program cannot answer the query, for this reason. That of another node may.
+    Declined(String),
 }
 
 /// What a client asks for. The closure of [`serve_clients`](crate::ReplicaBuilder::serve_clients) decides about it.
@@ -100,28 +102,55 @@ impl Caller<'_> {
 
 type AdminRights = Arc<dyn Fn(Caller<'_>, Admin) -> Result<(), ReplicaError> + Send + Sync>;
 
+/// Whose commands, queries and polls a replica takes.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Audience {
+    /// Only those of other nodes.
+    Members,
+    /// Also those of the clients that the closure allows.
+    Clients,
+    /// The replica is the home group of a node with shards. No node takes a client's call in that group.
+    Home,
+}
+
 /// The rights of a replica's clients. By default it serves no `Remote`, and only one client may administer it.
 pub(super) struct Rights<A> {
+    audience: Audience,
+    /// There if the node answers queries.
     typed: Option<Arc<dyn Typed<A>>>,
     admin: Option<AdminRights>,
 }
 
 impl<A> Default for Rights<A> {
     fn default() -> Self {
-        Rights { typed: None, admin: None }
+        Rights { audience: Audience::Members, typed: None, admin: None }
     }
 }
 
 impl<A> Clone for Rights<A> {
     fn clone(&self) -> Self {
-        Rights { typed: self.typed.clone(), admin: self.admin.clone() }
+        Rights { audience: self.audience, typed: self.typed.clone(), admin: self.admin.clone() }
     }
 }
 
 impl<A> Rights<A> {
     /// The rights in the home group, on a node whose other groups have these rights. Clients can only administer it.
     pub(super) fn of_home<H>(&self) -> Rights<H> {
-        Rights { typed: None, admin: self.admin.clone() }
+        Rights { audience: Audience::Home, typed: None, admin: self.admin.clone() }
+    }
+
+    /// Refuses a client that calls the home group as if that were a shard.
+    pub(super) fn check_group(&self, caller: Caller<'_>) -> Result<(), ReplicaError> {
+        if self.audience != Audience::Home || caller.is_member() {
+            return Ok(());
+        }
+        Err(ReplicaError::Refused("this cluster has shards, and the call names none: use `.shard(id)`".to_owned()))
+    }
+
+    /// Why this node takes none of the caller's commands, queries and polls, if it takes none. Another node may.
+    pub(super) fn why_not_served(&self, caller: Caller<'_>) -> Option<&'static str> {
+        let is_served = self.audience == Audience::Clients || caller.is_member();
+        (!is_served).then_some("this node serves no clients: its program has not called `serve_clients`")
     }
 
     pub(super) fn check_admin(&self, caller: Caller<'_>, admin: Admin) -> Result<(), ReplicaError> {
@@ -147,14 +176,25 @@ impl<A: Application> Rights<A> {
         let closure = Arc::new(Closure { allows, application: PhantomData::<fn() -> A> });
         let typed = closure.clone();
         Rights {
+            audience: Audience::Clients,
             typed: Some(typed),
             admin: Some(Arc::new(move |caller, admin| closure.check(caller, Call::Admin(admin)))),
         }
     }
 
-    /// Refuses a caller that can make no call at all.
+    /// Answers the queries of members from now on. What clients may do stays as it is.
+    pub(super) fn answer_members(&mut self)
+    where
+        A::State: Queries,
+    {
+        if self.typed.is_none() {
+            self.typed = Self::new(|_, _, _| false).typed;
+        }
+    }
+
+    /// Refuses a caller that this node does [not serve](Self::why_not_served).
     pub(super) fn check_served(&self, caller: Caller<'_>) -> Result<(), ReplicaError> {
-        if self.typed.is_some() || caller.is_member() { Ok(()) } else { Err(not_served()) }
+        self.why_not_served(caller).map_or(Ok(()), |why| Err(ReplicaError::Refused(why.to_owned())))
     }
 
     pub(super) fn check_submit(&self, caller: Caller<'_>, command: &A::Command) -> Result<(), ReplicaError> {
@@ -171,20 +211,24 @@ impl<A: Application> Rights<A> {
         }
     }
 
-    /// Decodes a query, checks the caller's right to it, and runs or starts it.
+    /// Decodes a query, checks the caller's right to it, and runs or starts it. Without a `caller`, the query comes from
+    /// this node's own program.
     pub(super) async fn query(
         &self,
-        caller: Caller<'_>,
+        caller: Option<Caller<'_>>,
         body: &[u8],
         state: &State<A>,
         shared: &Shared,
     ) -> Result<Queried, ReplicaError> {
-        self.typed.as_ref().ok_or_else(not_served)?.query(caller, body, state, shared).await
+        if let Some(why) = caller.and_then(|caller| self.why_not_served(caller)) {
+            return Ok(Queried::Declined(why.to_owned()));
+        }
+        let Some(typed) = &self.typed else {
+            let why = "the node answers no queries: its program must call `answer_queries` or `serve_clients`";
+            return Ok(Queried::Declined(why.to_owned()));
+        };
+        typed.query(caller, body, state, shared).await
     }
-}
-
-fn not_served() -> ReplicaError {
-    ReplicaError::Refused("this node serves no clients: its program has not called `serve_clients`".to_owned())
 }
 
 /// Calls the application for a client. The message of a panic may show the state, so only the log gets it.
@@ -205,7 +249,7 @@ trait Typed<A>: Send + Sync {
 
     fn query<'a>(
         &'a self,
-        caller: Caller<'a>,
+        caller: Option<Caller<'a>>,
         body: &'a [u8],
         state: &'a State<A>,
         shared: &'a Shared,
@@ -255,17 +299,21 @@ where
 
     fn query<'a>(
         &'a self,
-        caller: Caller<'a>,
+        caller: Option<Caller<'a>>,
         body: &'a [u8],
         state: &'a State<A>,
         shared: &'a Shared,
     ) -> BoxFuture<'a, Result<Queried, ReplicaError>> {
         Box::pin(async move {
-            let query: QueryOf<A> = guarded("the decoder of queries", || {
-                wire::decode_untrusted(wire::QUERY, body)
-                    .map_err(|why| ReplicaError::Refused(format!("the query cannot be decoded: {why}")))
-            })?;
-            self.check(caller, Call::Query(&query))?;
+            let query: QueryOf<A> =
+                match guarded("the decoder of queries", || Ok(wire::decode_untrusted(wire::QUERY, body)))? {
+                    Ok(query) => query,
+                    // A node with a newer program may know the query.
+                    Err(why) => return Ok(Queried::Declined(format!("the query cannot be decoded: {why}"))),
+                };
+            if let Some(caller) = caller {
+                self.check(caller, Call::Query(&query))?;
+            }
             let run = |state: &A::State| {
                 let index = shared.feed.state_index();
                 let Some(later) = state.background_query(&query) else {

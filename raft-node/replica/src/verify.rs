@@ -83,19 +83,28 @@ pub(super) async fn verify(router: &Router, shared: &Shared) -> Result<LogIndex,
     compare(&members, id, router.policy.timeout, |member| status_of(router, shared, &members, member)).await
 }
 
-/// Verifies the group of `client`, of which the node of `router` is no member.
+/// Compares the voters of the group of `client`. The node of `router` need not be one of them.
 ///
 /// # Errors
 /// As for [`Replica::verify`](crate::Replica::verify).
-pub async fn verify_elsewhere(router: &Router, client: &Client, members: &Membership) -> Result<LogIndex, VerifyError> {
+pub async fn verify_as_client(router: &Router, client: &Client) -> Result<LogIndex, VerifyError> {
+    let failed = |error| match error {
+        Error::BadRequest(why) | Error::ChangeRefused { later: false, why } => ReplicaError::Refused(why),
+        error => ReplicaError::Unavailable(error.to_string()),
+    };
+    let mut voters = client.current_status().await.map_err(failed)?.members;
+    voters.retain(|_, member| !member.is_learner());
+    let members = voters
+        .iter()
+        .fold(Membership::of_voters(voters.keys().copied()), |all, (id, voter)| all.with_identity(*id, voter.identity));
     let fetch = |member| status_in(router, client.group_id(), member);
     let is_ready = async |member| await_replay(|| fetch(member), router.policy.timeout).await;
     join_all(members.members().into_iter().map(is_ready)).await;
     let id = rand::random();
     match client.write(Entry::checksum(id)).await {
         // The members tell whether they have got the request.
-        Ok(_) | Err(Error::OutcomeUnknown { .. }) => compare(members, id, router.policy.timeout, fetch).await,
-        Err(error) => Err(ReplicaError::Unavailable(error.to_string()).into()),
+        Ok(_) | Err(Error::OutcomeUnknown { .. }) => compare(&members, id, router.policy.timeout, fetch).await,
+        Err(error) => Err(failed(error).into()),
     }
 }
 

@@ -5,7 +5,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use raft_node_api::{MemberInfo, ShardId};
-use raft_node_replica::groups::{GroupSettings, Groups, Opener};
+use raft_node_replica::groups::{self, GroupSettings, Groups, Opener};
 use raft_node_replica::{App, AppError, Call, DiskApp, OnDisk, Queries, Replica, ReplicaBuilder, Replicated};
 use raft_node_runtime::{GroupError, StartError, Survivor};
 use tokio::sync::{Mutex, watch};
@@ -24,7 +24,6 @@ pub struct ShardsBuilder<A> {
     base: ReplicaBuilder<A>,
     open: Open<A>,
     zone: Option<String>,
-    answers_queries: bool,
 }
 
 /// What is added to the home group once that runs.
@@ -32,7 +31,6 @@ pub(crate) struct Rest<A> {
     settings: GroupSettings<A>,
     open: Open<A>,
     zone: Option<String>,
-    answers_queries: bool,
 }
 
 impl<A: App> Shards<A> {
@@ -63,7 +61,7 @@ impl<D: DiskApp> Shards<OnDisk<D>> {
 
 impl<A: Replicated> ShardsBuilder<A> {
     fn new(open: Open<A>) -> Self {
-        ShardsBuilder { base: ReplicaBuilder::for_groups(), open, zone: None, answers_queries: false }
+        ShardsBuilder { base: ReplicaBuilder::for_groups(), open, zone: None }
     }
 
     raft_node_replica::builder_setters!(base);
@@ -74,8 +72,17 @@ impl<A: Replicated> ShardsBuilder<A> {
         ShardsBuilder { zone: Some(zone.into()), ..self }
     }
 
-    /// Serves [`Remote`](raft_node_replica::Remote)s and [`Shard::query`](crate::Shard::query), as
-    /// [`ReplicaBuilder::serve_clients`] does. `allows` gets the client's name, the shard, and the call.
+    /// Answers [`Shard::query`](crate::Shard::query), for this node's program and for the other nodes. It admits no client.
+    pub fn answer_queries(mut self) -> Self
+    where
+        A::State: Queries,
+    {
+        groups::answer_queries(&mut self.base);
+        self
+    }
+
+    /// Serves [`Remote`](raft_node_replica::Remote)s, as [`ReplicaBuilder::serve_clients`] does. `allows` gets the client's
+    /// name, the shard, and the call. This includes [`answer_queries`](Self::answer_queries).
     ///
     /// The shard is `None` for an administrative call to the home group. No client can read or write the map.
     pub fn serve_clients(
@@ -91,7 +98,7 @@ impl<A: Replicated> ShardsBuilder<A> {
         let base = self.base.serve_clients_of_groups(move |name, group, call| {
             allows(name, ShardId::of(group).map(|(shard, _)| shard), call)
         });
-        ShardsBuilder { base, answers_queries: true, ..self }
+        ShardsBuilder { base, ..self }
     }
 
     /// See [`ReplicaBuilder::metrics`].
@@ -125,7 +132,7 @@ impl<A: Replicated> ShardsBuilder<A> {
             return Err(StartError::Setting(format!("`zone` {why}")));
         }
         let (home, settings) = self.base.with_home(Map::default());
-        Ok((home, Rest { settings, open: self.open, zone: self.zone, answers_queries: self.answers_queries }))
+        Ok((home, Rest { settings, open: self.open, zone: self.zone }))
     }
 }
 
@@ -158,7 +165,6 @@ impl<A: Replicated> Rest<A> {
             home,
             groups,
             open: self.open,
-            answers_queries: self.answers_queries,
             copies: Copies::new(),
             known: watch::Sender::default(),
             scratch: Mutex::default(),

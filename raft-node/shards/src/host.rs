@@ -34,7 +34,6 @@ pub(crate) struct Host<A> {
     pub(crate) home: Replica<Map>,
     pub(crate) groups: Groups<A>,
     pub(crate) open: Open<A>,
-    pub(crate) answers_queries: bool,
     pub(crate) copies: Copies<A>,
     pub(crate) known: watch::Sender<Known>,
     /// Locked while the folder for temporary copies is in use. That limits the space which they take.

@@ -52,7 +52,11 @@ impl<A: Replicated> Resolver<A> {
             return Ok(copy.raft().group());
         }
         let map = self.host.map();
-        let gone = |error: MapError| Response::Refused { later: false, why: error.to_string() };
+        // After a `Refused`, a `Remote` would ask every other node.
+        let gone = |error: MapError| {
+            let why = error.to_string();
+            if is_exact { Response::Refused { later: false, why } } else { Response::BadRequest(why) }
+        };
         match map.entry(shard) {
             Ok(entry) if generation < entry.generation => {
                 Err(gone(MapError::Superseded { shard, generation: entry.generation }))

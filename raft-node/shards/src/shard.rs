@@ -1,11 +1,15 @@
-//! The way to one shard: through this node's copy, or else as a client of the nodes that have one.
+//! The way to one shard.
+//!
+//! Every call is that of a [`Remote`]. If the node has a copy, a command or a query is offered to that copy first, with the
+//! same bytes and without the network. What the copy cannot serve goes on to the nodes that can.
 
 use std::fmt;
 use std::sync::Arc;
 
-use raft_core::{LogIndex, Membership};
+use raft_core::LogIndex;
 use raft_node_api::ShardId;
-use raft_node_replica::groups::verify_elsewhere;
+use raft_node_remote::wire;
+use raft_node_replica::groups::verify_as_client;
 use raft_node_replica::{Queries, Remote, RemoteChanges, Replica, ReplicaError, Replicated, VerifyError};
 use raft_node_runtime::Raft;
 
@@ -13,6 +17,8 @@ use crate::host::Host;
 
 /// One shard, as any node reaches it. Calls wait through elections and moves, and give up after the
 /// [timeout](crate::ShardsBuilder::timeout). A shard that does not exist is [refused](ReplicaError::Refused).
+///
+/// Each call has the results, limits and errors that it has at a [`Remote`], whether or not the node has a copy.
 pub struct Shard<A> {
     host: Arc<Host<A>>,
     /// Of the home group.
@@ -30,7 +36,7 @@ impl<A: Replicated> Shard<A> {
         self.id
     }
 
-    /// Has a command applied in this shard exactly once, as [`Replica::submit`] does. That holds while the shard moves.
+    /// Has a command applied in this shard exactly once, as [`Remote::submit`] does. That holds while the shard moves.
     ///
     /// # Errors
     /// See [`ReplicaError`], which says whether the command [may have an effect](ReplicaError::may_have_effect).
@@ -43,17 +49,24 @@ impl<A: Replicated> Shard<A> {
     /// # Errors
     /// As for `submit`.
     pub async fn submit_with_index(&self, command: A::Command) -> Result<(LogIndex, A::Reply), ReplicaError> {
-        let outcome = match self.usable_copy()? {
-            Some(copy) => copy.submit_with_index(command).await,
-            // Boxed, so that the usual future stays small.
-            None => Box::pin(self.remote::<(), ()>().submit_with_index(command)).await,
-        };
-        outcome.map_err(|error| self.explain(error))
+        if let Some(copy) = self.usable_copy() {
+            let encoded = wire::encode_command(&command)?;
+            match self.host.groups.submit(&copy, encoded).await {
+                // The command has no effect. The shard may have moved, or have a new generation, or be deleted.
+                Err(ReplicaError::Stopped) => {}
+                Err(ReplicaError::Refused(_)) if !self.still_serves(&copy) => {}
+                outcome => return wire::decode_reply(&outcome?),
+            }
+        }
+        self.check_running()?;
+        // Boxed, so that the usual future stays small.
+        Box::pin(self.remote::<(), ()>().submit_with_index(command)).await
     }
 
     /// Has a copy answer `query`, from a state with every command that was acknowledged before the call.
     ///
-    /// All nodes must have called [`serve_clients`](crate::ShardsBuilder::serve_clients). Its closure is not asked.
+    /// The nodes must have called [`answer_queries`](crate::ShardsBuilder::answer_queries) or
+    /// [`serve_clients`](crate::ShardsBuilder::serve_clients), whose closure is not asked.
     ///
     /// # Errors
     /// As for [`Remote::query`].
@@ -64,19 +77,7 @@ impl<A: Replicated> Shard<A> {
     where
         A::State: Queries,
     {
-        if !self.host.answers_queries {
-            return Err(ReplicaError::Refused("queries need `serve_clients` on the builder of each node".to_owned()));
-        }
-        let mut query = Some(query);
-        if let Some(copy) = self.usable_copy()? {
-            match copy.read(|state| query.take().map(|query| state.query(query))).await {
-                Ok(Some(answer)) => return Ok(answer),
-                // The copy has been moved away.
-                Ok(None) | Err(ReplicaError::Stopped) => self.check_running()?,
-                Err(error) => return Err(error),
-            }
-        }
-        Box::pin(self.remote().query(query.ok_or(ReplicaError::Stopped)?)).await
+        Ok(self.query_with_index(query).await?.1)
     }
 
     /// Like [`query`](Self::query), and also returns the index of the state that was read, for
@@ -91,7 +92,14 @@ impl<A: Replicated> Shard<A> {
     where
         A::State: Queries,
     {
-        self.remote().query_with_index(query).await
+        if let Some(copy) = self.usable_copy() {
+            let encoded = wire::encode_query(&query)?;
+            if let Some(answer) = self.host.groups.query(&copy, &encoded).await {
+                return wire::decode_answer(&answer?);
+            }
+        }
+        self.check_running()?;
+        Box::pin(self.remote().query_with_index(query)).await
     }
 
     /// A stream of the shard's changes after `index`, as [`Remote::changes_after`] gives it. It goes on while the shard moves.
@@ -106,36 +114,32 @@ impl<A: Replicated> Shard<A> {
     /// # Errors
     /// As for [`Remote::changes`].
     pub async fn changes(&self) -> Result<RemoteChanges<A::Command, A::Reply>, ReplicaError> {
+        self.check_running()?;
         self.remote::<(), ()>().changes().await
     }
 
-    /// Has all copies compute a checksum at one index, and compares these, as [`Replica::verify`] does.
+    /// Has all copies that vote compute a checksum at one index, and compares these, as [`Replica::verify`] does.
     ///
     /// # Errors
     /// [`VerifyError`] names the nodes that differ, or that were not compared. A copy that moves may be among those.
     pub async fn verify(&self) -> Result<LogIndex, VerifyError> {
-        if let Some(copy) = self.local()? {
-            return copy.verify().await;
-        }
-        let map = self.host.newest_map().await?;
-        let entry = map.entry(self.id).map_err(ReplicaError::from)?;
-        let client = self.remote.shard(self.id).client();
-        verify_elsewhere(self.host.groups.home_router(), &client, &Membership::of_voters(entry.voters())).await
+        self.check_running()?;
+        verify_as_client(self.host.groups.home_router(), &self.remote.shard(self.id).client()).await
     }
 
     /// This node's copy, if commands and queries should go through it.
     ///
     /// A copy that knows no leader may have missed its own removal. The map tells the node of that, but only while the home
     /// group has a leader. Without either leader, the other nodes are asked.
-    fn usable_copy(&self) -> Result<Option<Replica<A>>, ReplicaError> {
+    fn usable_copy(&self) -> Option<Replica<A>> {
         let has_leader = |raft: &Raft| raft.leader().borrow().is_some();
-        Ok(self.local()?.filter(|copy| has_leader(copy.raft()) || has_leader(self.host.home.raft())))
+        self.host.serving(self.id).filter(|copy| has_leader(copy.raft()) || has_leader(self.host.home.raft()))
     }
 
-    /// This node's copy, if it serves.
-    fn local(&self) -> Result<Option<Replica<A>>, ReplicaError> {
-        self.check_running()?;
-        Ok(self.host.serving(self.id))
+    /// Whether `copy` runs, and is this node's copy of the shard's present generation.
+    fn still_serves(&self, copy: &Replica<A>) -> bool {
+        let is_running = copy.raft().leader().has_changed().is_ok();
+        is_running && self.host.serving(self.id).is_some_and(|present| present.raft().group() == copy.raft().group())
     }
 
     fn remote<Q, T>(&self) -> Remote<A::Command, A::Reply, Q, T> {
@@ -144,17 +148,6 @@ impl<A: Replicated> Shard<A> {
 
     fn check_running(&self) -> Result<(), ReplicaError> {
         if self.host.has_stopped() { Err(ReplicaError::Stopped) } else { Ok(()) }
-    }
-
-    /// A copy that stops says that its node has stopped.
-    fn explain(&self, error: ReplicaError) -> ReplicaError {
-        if error != ReplicaError::Stopped || self.host.has_stopped() {
-            return error;
-        }
-        match self.host.map().entry(self.id) {
-            Ok(_) => ReplicaError::Unavailable(format!("this node's copy of shard {} has stopped", self.id)),
-            Err(gone) => gone.into(),
-        }
     }
 }
 

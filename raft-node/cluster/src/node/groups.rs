@@ -8,8 +8,8 @@ use std::sync::Arc;
 use parking_lot::{Mutex, RwLock};
 use raft_core::GroupId;
 use raft_net::ClientConnection;
-use raft_node_api::StateMachine;
 use raft_node_api::protocol::{Request, Response};
+use raft_node_api::{ShardId, StateMachine};
 use raft_node_runtime::server::{Admission, Checker, Service};
 use raft_node_runtime::{GroupError, GroupOptions, Node, Raft, StartError};
 
@@ -41,7 +41,7 @@ impl OtherGroups {
             return Ok(found);
         }
         check_member(home, caller, request)?;
-        let resolver = self.resolver.read().clone().ok_or(Response::NoGroup)?;
+        let resolver = self.resolver.read().clone().ok_or_else(|| without_shards(request.group()))?;
         open(resolver(caller, request)?).ok_or(Response::NoGroup)
     }
 
@@ -66,6 +66,16 @@ impl OtherGroups {
         if open.get(&group).is_some_and(|present| Arc::ptr_eq(present, port)) {
             open.remove(&group);
         }
+    }
+}
+
+/// The response of a node that has no shards to a request for a `group` that is not open.
+fn without_shards(group: GroupId) -> Response {
+    match ShardId::of(group) {
+        Some((shard, ShardId::ANY_GENERATION)) => Response::BadRequest(format!(
+            "the call is for shard {shard}, but this cluster has no shards: leave out `.shard(..)`"
+        )),
+        _ => Response::NoGroup,
     }
 }
 

@@ -9,13 +9,13 @@ use raft_node_api::{Consistency, RequestError};
 use raft_node_runtime::server::Ticket;
 use tokio::time::{Instant, timeout, timeout_at};
 
-use super::{Clients, refuse, watch};
+use super::{Clients, decline, refuse, watch};
 use crate::error::ReplicaError;
 use crate::replicated::Application;
 use crate::rights::Queried;
 
 /// How long queries wait for this node to catch up, and again for its state, before their client is sent to another node.
-const WAIT_FOR: Duration = Duration::from_secs(2);
+pub(crate) const WAIT_FOR: Duration = Duration::from_secs(2);
 /// When to repeat a query for which the node had no thread.
 const RETRY_AFTER: Duration = Duration::from_millis(50);
 
@@ -65,7 +65,7 @@ impl<A: Application> Clients<A> {
                 continue;
             }
             let end = if is_locked { Instant::now() } else { Instant::now() + WAIT_FOR };
-            let query = self.rights.query(self.caller(ticket.caller()), &body, &self.state, &self.shared);
+            let query = self.rights.query(Some(self.caller(ticket.caller())), &body, &self.state, &self.shared);
             let answered = timeout_at(end, query).await;
             is_locked = answered.is_err();
             match answered {
@@ -77,6 +77,7 @@ impl<A: Application> Clients<A> {
                     });
                 }
                 Ok(Ok(Queried::NoRoom)) => ticket.respond(&Response::Busy { retry_after: RETRY_AFTER }),
+                Ok(Ok(Queried::Declined(why))) => decline(ticket, &why),
                 Ok(Err(refusal)) => refuse(ticket, refusal),
                 Err(_) => self.redirect(ticket),
             }

@@ -11,7 +11,7 @@ use raft_node_remote::wire;
 use raft_node_runtime::server::Ticket;
 use tokio::time::{Instant, timeout};
 
-use super::{Clients, refuse};
+use super::{Clients, decline, refuse};
 use crate::error::ReplicaError;
 use crate::feed::Next;
 use crate::peer_changes;
@@ -27,10 +27,17 @@ pub(super) fn is_poll(body: &[u8]) -> bool {
 impl<A: Application> Clients<A> {
     /// Answers a poll. This node must have applied all that was committed before the poll came.
     pub(super) async fn answer_poll(self: Arc<Self>, ticket: Ticket, body: Bytes) {
+        if let Some(why) = self.rights.why_not_served(self.caller(ticket.caller())) {
+            return decline(ticket, why);
+        }
         let Poll { after, wait } = match self.admit_poll(&ticket, &body) {
             Ok(poll) => poll,
             Err(refusal) => return refuse(ticket, refusal),
         };
+        if !self.shared.feed.keeps_changes() {
+            let why = format!("node {} keeps no changes: its program must call `keep_changes`", self.router.raft.id());
+            return decline(ticket, &why);
+        }
         // Such a position comes from another cluster, or from entries that were lost.
         let state_index = self.shared.feed.state_index();
         if after > state_index {
@@ -58,10 +65,6 @@ impl<A: Application> Clients<A> {
 
     fn admit_poll(&self, ticket: &Ticket, body: &[u8]) -> Result<Poll, ReplicaError> {
         self.rights.check_watch(self.caller(ticket.caller()))?;
-        if !self.shared.feed.keeps_changes() {
-            let why = format!("node {} keeps no changes: its program must call `keep_changes`", self.router.raft.id());
-            return Err(ReplicaError::Refused(why));
-        }
         postcard::from_bytes(body.strip_prefix(&wire::WATCH).unwrap_or_default())
             .map_err(|error| ReplicaError::Refused(format!("the poll for changes cannot be decoded: {error:?}")))
     }

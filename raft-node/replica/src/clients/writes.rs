@@ -27,9 +27,29 @@ const GROWTH_BYTES: usize = 4 << 10;
 struct Allowed {
     /// `None` if the client asks for a session.
     place: Option<Place>,
-    command: Vec<u8>,
-    version: u32,
-    needs_time: bool,
+    checked: Checked,
+}
+
+/// A command that is fit for the log, and what it has to wait for.
+pub(crate) struct Checked {
+    pub(crate) command: Vec<u8>,
+    pub(crate) version: u32,
+    pub(crate) needs_time: bool,
+}
+
+impl Checked {
+    /// Checks the command that a caller has `sent`. `check_rights` sees it as the nodes will apply it.
+    pub(crate) fn of<A: Application>(
+        sent: &[u8],
+        check_rights: impl FnOnce(&A::Command) -> Result<(), ReplicaError>,
+    ) -> Result<Self, ReplicaError> {
+        guarded("the application's check of the command", || {
+            let (command, bytes) = normalise::<A>(sent)?;
+            check_rights(&command)?;
+            let needs_time = A::USES_TIME && A::needs_time(&command);
+            Ok(Checked { command: bytes, version: A::needs(&command), needs_time })
+        })
+    }
 }
 
 /// Decodes a client's command, and returns it with the bytes for the log.
@@ -69,7 +89,10 @@ impl<A: Application> Clients<A> {
                 }
             };
             let own_place = allowed.place.filter(|place| self.owners.cached(place.session) == Some(owner));
-            match own_place.filter(|_| self.is_required(allowed.version)).map(|place| self.entry(place, &allowed)) {
+            match own_place
+                .filter(|_| self.is_required(allowed.checked.version))
+                .map(|place| self.entry(place, &allowed))
+            {
                 Some(Ok(entry)) => proposals.push(ticket.propose(entry)),
                 Some(Err(refusal)) => refuse(ticket, refusal),
                 None => _ = tokio::spawn(self.clone().submit_slowly(ticket, owner, allowed)),
@@ -89,28 +112,25 @@ impl<A: Application> Clients<A> {
     }
 
     fn allow(&self, caller: &str, body: &[u8]) -> Result<Allowed, ReplicaError> {
+        self.rights.check_served(self.caller(caller))?;
         let Some(Submission { place, command }) = Submission::decode(body) else {
             return Err(ReplicaError::Refused("this node does not know the kind of request".to_owned()));
         };
         if place.is_some_and(|place| place.serial >= FIRST_OWNER) {
             return Err(ReplicaError::Refused("the serial number is too high".to_owned()));
         }
-        guarded("the application's check of the command", || {
-            let (command, bytes) = normalise::<A>(command)?;
-            self.rights.check_submit(self.caller(caller), &command)?;
-            let needs_time = A::USES_TIME && A::needs_time(&command);
-            Ok(Allowed { place, command: bytes, version: A::needs(&command), needs_time })
-        })
+        let checked = Checked::of::<A>(command, |command| self.rights.check_submit(self.caller(caller), command))?;
+        Ok(Allowed { place, checked })
     }
 
     /// The log entry for a command. Its session keeps only the newest reply.
     fn entry(&self, Place { session, serial }: Place, allowed: &Allowed) -> Result<Bytes, ReplicaError> {
         let clock = &self.shared.clock;
-        if allowed.needs_time && !clock.is_on() {
+        if allowed.checked.needs_time && !clock.is_on() {
             return Err(ReplicaError::Unavailable(format!("the agreed time is not on: {}", clock.obstacle.lock())));
         }
         let ticket = sessions::Ticket { session, serial, first_unanswered: serial };
-        let entry = Envelope::Command { ticket, command: &allowed.command }.encode();
+        let entry = Envelope::Command { ticket, command: &allowed.checked.command }.encode();
         clock.stamp(entry).map_err(|unheard| ReplicaError::Unavailable(unheard.to_string()))
     }
 
@@ -135,9 +155,10 @@ impl<A: Application> Clients<A> {
 
     async fn prepare(&self, owner: Owner, allowed: &Allowed) -> Result<Next, Obstacle> {
         let raft = &self.router.raft;
-        if !self.is_required(allowed.version) {
+        if !self.is_required(allowed.checked.version) {
             // Boxed: the future is large and rarely needed.
-            Box::pin(self.versions.require(self.router.begin(Repeat::Harmless), &self.shared, allowed.version)).await?;
+            Box::pin(self.versions.require(self.router.begin(Repeat::Harmless), &self.shared, allowed.checked.version))
+                .await?;
         }
         let Some(place) = allowed.place else {
             let later = |why: &str| ReplicaError::Unavailable(why.to_owned());

@@ -3,6 +3,7 @@
 //! [`ReplicaBuilder::with_home`] splits a builder into that of the home group and the [`GroupSettings`]. Once the home group
 //! runs, [`Groups`] opens and deletes the others.
 
+mod calls;
 mod folder;
 pub mod setters;
 
@@ -31,9 +32,10 @@ use crate::marker::Owner;
 pub use crate::opener::Opener;
 use crate::opener::blocking;
 use crate::replicated::{Replicated, State};
+use crate::rights::Queries;
 use crate::settings::ReplicaSettings;
 use crate::shared::Shared;
-pub use crate::verify::verify_elsewhere;
+pub use crate::verify::verify_as_client;
 use crate::{route, timekeeper};
 
 /// Most applications that are being opened at a time. Each takes one of the runtime's threads for blocking work.
@@ -55,6 +57,11 @@ impl<A: Replicated> ReplicaBuilder<A> {
         let (builder, settings) = self.into_home(Opener::in_memory(|| home));
         (builder, GroupSettings(settings))
     }
+}
+
+/// Has the groups of a node answer the queries of its own program and of other nodes. That admits no client.
+pub fn answer_queries<A: Replicated<State: Queries>>(builder: &mut ReplicaBuilder<A>) {
+    builder.settings.rights.answer_members();
 }
 
 /// The kind of the `failure` that has stopped a `replica`.

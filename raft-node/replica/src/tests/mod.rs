@@ -6,6 +6,7 @@ mod cursors;
 mod faults;
 mod groups;
 mod leadership;
+mod refusals;
 mod remote;
 mod remote_queries;
 mod stored_time;

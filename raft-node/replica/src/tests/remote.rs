@@ -337,7 +337,7 @@ async fn a_remote_puts_only_its_own_well_formed_commands_into_the_log() {
     let high = Submission { place: Some(Place { session, serial: u64::MAX }), command: &encoded(&ONE) }.encode();
     assert!(refusal_of(&web, high).await.contains("serial number"));
     let no_query = web.read([&wire::QUERY[..], b"\xc1"].concat().into(), Consistency::Stale).await;
-    assert!(matches!(no_query, Err(Error::BadRequest(why)) if why.contains("cannot be decoded")));
+    assert!(matches!(no_query, Err(Error::ChangeRefused { later: false, why }) if why.contains("cannot be decoded")));
 
     // The second leader knows the owner only from the state.
     for _ in 0..2 {

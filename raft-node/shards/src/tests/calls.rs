@@ -45,7 +45,7 @@ async fn rights_see_the_shard_and_no_client_writes_the_map() {
     assert_eq!(remote.shard(ShardId(1)).query(()).await, Ok(0));
 
     let writer = remote.with_types::<Command, (), (), ()>();
-    assert_refused(writer.submit(Command::Delete { shard: SHARD }).await, "serves no clients");
+    assert_refused(writer.submit(Command::Delete { shard: SHARD }).await, "names none");
     let removal = MemberChange { removed: vec![NodeId(2)], ..MemberChange::default() };
     assert!(remote.client().change_membership(removal).await.unwrap_err().to_string().contains("may not change"));
     assert_eq!(first.placement().await.unwrap().shards.len(), 2);

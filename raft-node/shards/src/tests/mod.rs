@@ -11,6 +11,7 @@ mod monitoring;
 mod moves;
 mod on_disk;
 mod repairs;
+mod same_results;
 mod small_disks;
 mod ways_out;
 

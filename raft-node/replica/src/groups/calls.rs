@@ -1,0 +1,50 @@
+//! The calls of a node's own program at the node's own copy of a group.
+//!
+//! They have the bytes that a `Remote` sends, and pass the checks and the code that serve a `Remote`. Only the network and
+//! the rights are left out. So a caller gets the same result whether or not its node has a copy.
+
+use bytes::Bytes;
+use raft_node_api::Consistency;
+use raft_node_cluster::route::Repeat;
+use tokio::time::timeout;
+
+use super::Groups;
+use crate::clients::{Checked, WAIT_FOR};
+use crate::error::ReplicaError;
+use crate::handle::Replica;
+use crate::replicated::Replicated;
+use crate::rights::Queried;
+
+impl<A: Replicated> Groups<A> {
+    /// Has an encoded command applied at most once, through this node's `copy`. Returns the encoded reply.
+    ///
+    /// # Errors
+    /// As for [`Replica::submit`].
+    pub async fn submit(&self, copy: &Replica<A>, command: Vec<u8>) -> Result<Bytes, ReplicaError> {
+        let attempts = copy.node.router.begin(Repeat::Recognised);
+        let checked = Checked::of::<A>(&command, |_| Ok(()))?;
+        drop(command);
+        copy.wait_until_applicable(checked.version, checked.needs_time, &attempts).await?;
+        copy.node.sessions.submit(attempts, &copy.node.shared.clock, &checked.command).await
+    }
+
+    /// Has this node's `copy` answer an encoded query linearizably. `None` where a `Remote` would be told to ask again, or
+    /// to ask another node.
+    pub async fn query(&self, copy: &Replica<A>, query: &[u8]) -> Option<Result<Vec<u8>, ReplicaError>> {
+        let run = async {
+            copy.raft().read(Bytes::new(), Consistency::Linearizable).await.ok()?;
+            Some(self.0.settings.rights.query(None, query, &copy.state, &copy.node.shared).await)
+        };
+        match timeout(WAIT_FOR, run).await.ok()?? {
+            Ok(Queried::Answered(answer)) => Some(Ok(answer)),
+            Ok(Queried::InBackground(task)) => {
+                let Ok(ended) = timeout(copy.node.router.policy.timeout, task).await else {
+                    return Some(Err(ReplicaError::Unavailable("the query has not ended in time".to_owned())));
+                };
+                ended.ok()
+            }
+            Ok(Queried::NoRoom | Queried::Declined(_)) | Err(ReplicaError::Stopped) => None,
+            Err(refusal) => Some(Err(refusal)),
+        }
+    }
+}
