@@ -52,6 +52,10 @@ pub const FOUNDING_ID: &str = "founding.id";
 #[doc(hidden)]
 pub const LAST_TERM: &str = "log.last_term";
 
+/// In [`NodeStatus::metrics`] of the home group of `Shards` that were restored from a backup: the highest term of a restored
+/// shard. The home group is new in such a cluster, so its own term does not show the restore. Version 0.4.0 lacks it.
+pub const RESTORED_TERM: &str = "shards.restored_term";
+
 /// In [`NodeStatus::metrics`], the version of the node's CRL: when it was issued, in seconds since 1970; its number; and
 /// how many entries it has. All are 0 without a CRL. Version 0.4.0 has none of them.
 pub const CRL_VERSION: [&str; 3] = ["crl.issued", "crl.number", "crl.entries"];

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use raft_core::{GroupId, NodeId, Term};
-use raft_node_api::protocol::{FOUNDING_ID, NodeStatus, Request, Response};
+use raft_node_api::protocol::{FOUNDING_ID, NodeStatus, RESTORED_TERM, Request, Response};
 use tokio::task::{JoinHandle, JoinSet};
 use tokio::time::{Instant, timeout, timeout_at};
 
@@ -38,12 +38,15 @@ pub(crate) struct Founding {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Seen {
     id: u64,
+    /// The term of its first group, or that of its restored shards.
     term: Term,
 }
 
 impl Seen {
     fn of(status: &NodeStatus) -> Self {
-        Seen { id: status.metrics.get(FOUNDING_ID).copied().unwrap_or(NO_ID), term: Term(status.term) }
+        let id = status.metrics.get(FOUNDING_ID).copied().unwrap_or(NO_ID);
+        let restored = status.metrics.get(RESTORED_TERM).copied().unwrap_or(0);
+        Seen { id, term: Term(status.term.max(restored)) }
     }
 
     /// Whether this cluster began with a recovery or restore after the `other` was seen. Those skip many terms, and more

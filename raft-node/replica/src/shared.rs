@@ -1,8 +1,10 @@
 //! What the state machine tells the rest of a replica.
 
 use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
+use raft_node_api::protocol::RESTORED_TERM;
 use raft_node_cluster::node::FutureResponse;
 use raft_node_cluster::status::{APP_REQUIRED_VERSION, APP_REQUIRES_TIME, APP_USES_TIME, APP_VERSION};
 
@@ -33,6 +35,8 @@ pub(super) struct Shared {
     pub(super) own_address: OnceLock<String>,
     /// In a home group: see [`Groups::answer_peers_with`](crate::groups::Groups::answer_peers_with).
     pub(super) peer_queries: OnceLock<PeerQueries>,
+    /// The value of [`RESTORED_TERM`], or 0.
+    pub(super) restored_term: AtomicU64,
 }
 
 impl Shared {
@@ -47,6 +51,7 @@ impl Shared {
             readers: Readers::new().into(),
             own_address: OnceLock::new(),
             peer_queries: OnceLock::new(),
+            restored_term: AtomicU64::new(0),
         }
     }
 
@@ -66,6 +71,10 @@ impl Shared {
         }
         counters.extend(self.checksums.counters());
         counters.extend(self.own_address.get().map(|address| (OWN_ADDRESS, address_counter(address))));
+        let restored_term = self.restored_term.load(Ordering::Relaxed);
+        if restored_term > 0 {
+            counters.push((RESTORED_TERM, restored_term));
+        }
         if self.work.is_at(Work::Restore) {
             counters.push((RESTORING, 1));
         }

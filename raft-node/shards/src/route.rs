@@ -86,7 +86,8 @@ impl<A: Replicated> Resolver<A> {
         }
         let is_confirmed = known.borrow().is_confirmed;
         // The published map lags behind the state, and so behind what callers have been told.
-        if is_confirmed && home.read_stale(|map| !map.shards.contains_key(&shard)) == Ok(true) {
+        let lacks_shard = |map: &Map| !map.shards.contains_key(&shard) && !map.is_to_be_restored(shard);
+        if is_confirmed && home.read_stale(lacks_shard) == Ok(true) {
             return Response::BadRequest(error.to_string());
         }
         self.redirect(None)

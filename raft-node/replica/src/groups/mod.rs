@@ -10,10 +10,11 @@ pub mod setters;
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::{fmt, io};
 
 use parking_lot::Mutex;
-use raft_core::{Config, GroupId, NodeId};
+use raft_core::{Config, GroupId, NodeId, Term};
 use raft_node_api::StateMachine;
 use raft_node_api::protocol::{Request, Response};
 use raft_node_cluster::node::{ClusterNode, FutureResponse};
@@ -141,6 +142,12 @@ impl<A: Replicated> Groups<A> {
     /// loop, so it must return at once. Only the first call has an effect.
     pub fn answer_peers_with(&self, answer: impl Fn(&[u8]) -> Option<FutureResponse> + Send + Sync + 'static) {
         self.0.home.shared.peer_queries.get_or_init(|| Box::new(answer));
+    }
+
+    /// Tells clients that a group which was restored from a backup has come to this `term`. By the highest such term, a
+    /// client of the former cluster knows that this one has taken its place.
+    pub fn note_restored(&self, term: Term) {
+        self.0.home.shared.restored_term.fetch_max(term.0, Ordering::Relaxed);
     }
 
     /// See [`Router::set_detour`].

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use raft_core::Term;
 use raft_node_api::ShardId;
 use serde::{Deserialize, Serialize};
 
@@ -24,6 +25,13 @@ impl Map {
     /// Whether the restore of this `backup` has begun, and is unfinished.
     pub(crate) fn is_restoring(&self, backup: u64) -> bool {
         self.restore.as_ref().is_some_and(|restore| restore.backup == backup && !restore.pending.is_empty())
+    }
+
+    /// The highest term that a shard has reported, if a backup was restored in this cluster. A restore takes the term from
+    /// the clock, so a later restore has a higher one.
+    pub(crate) fn restored_term(&self) -> Option<Term> {
+        self.restore.as_ref()?;
+        self.shards.values().filter_map(|entry| Some(entry.members.as_ref()?.term)).max()
     }
 
     pub(super) fn stop_restoring(&mut self, shard: ShardId) {

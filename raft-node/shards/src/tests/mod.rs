@@ -10,6 +10,7 @@ mod log_budget;
 mod monitoring;
 mod moves;
 mod on_disk;
+mod remotes;
 mod repairs;
 mod same_results;
 mod small_disks;
