@@ -6,6 +6,7 @@ mod directories;
 mod faults;
 mod generations;
 mod log_budget;
+mod many;
 #[cfg(feature = "monitoring")]
 mod monitoring;
 mod moves;
