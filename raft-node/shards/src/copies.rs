@@ -3,11 +3,17 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use parking_lot::Mutex;
 use raft_core::GroupId;
 use raft_node_api::ShardId;
 use raft_node_cluster::trouble::FailureKind;
 use raft_node_replica::Replica;
-use tokio::sync::watch;
+use tokio::sync::{broadcast, watch};
+
+use crate::map::Map;
+
+/// How many [opened](Copies::opened) copies a receiver may be behind before it misses some.
+const OPENED_KEPT: usize = 1024;
 
 pub(crate) enum CopyState<A> {
     Opening,
@@ -26,21 +32,44 @@ pub(crate) struct Copies<A> {
     states: watch::Sender<States<A>>,
     /// Whether the copies on the disk have been entered since the node's start.
     is_listed: AtomicBool,
+    /// The copies that the map may lack. One that a map has known is known to all later maps.
+    maybe_unlisted: Mutex<BTreeSet<(ShardId, u32)>>,
+    opened: broadcast::Sender<(ShardId, u32)>,
 }
 
 impl<A> Copies<A> {
     pub(crate) fn new() -> Self {
-        Copies { states: watch::Sender::default(), is_listed: AtomicBool::new(false) }
+        Copies {
+            states: watch::Sender::default(),
+            is_listed: AtomicBool::new(false),
+            maybe_unlisted: Mutex::default(),
+            opened: broadcast::Sender::new(OPENED_KEPT),
+        }
     }
 
     /// Enters the copies that the node has found on its disk.
     pub(crate) fn list(&self, stored: &[(ShardId, u32)]) {
         self.states.send_modify(|states| states.extend(stored.iter().map(|key| (*key, CopyState::Opening))));
+        self.maybe_unlisted.lock().extend(stored);
         self.is_listed.store(true, Ordering::Release);
     }
 
     pub(crate) fn watch(&self) -> watch::Receiver<States<A>> {
         self.states.subscribe()
+    }
+
+    /// Names each copy that is opened from now on.
+    pub(crate) fn opened(&self) -> broadcast::Receiver<(ShardId, u32)> {
+        self.opened.subscribe()
+    }
+
+    /// The copies that the `map` lacks, except those that are set aside. No map may be older than that of the call before.
+    pub(crate) fn unlisted(&self, map: &Map) -> Vec<GroupId> {
+        let mut keys = self.maybe_unlisted.lock();
+        let states = self.states.borrow();
+        keys.retain(|key @ (shard, generation)| states.contains_key(key) && map.lacks(shard.group(*generation)));
+        let counted = keys.iter().filter(|key| !matches!(states.get(key), Some(CopyState::SetAside)));
+        counted.map(|(shard, generation)| shard.group(*generation)).collect()
     }
 
     /// The copy of a shard that is open, with its generation. There is at most one.
@@ -70,12 +99,19 @@ impl<A> Copies<A> {
     }
 
     pub(crate) fn set(&self, shard: ShardId, generation: u32, state: CopyState<A>) {
+        let is_open = matches!(state, CopyState::Open(_));
         self.states.send_modify(|states| drop(states.insert((shard, generation), state)));
+        self.maybe_unlisted.lock().insert((shard, generation));
+        if is_open {
+            // There may be no receiver.
+            let _ = self.opened.send((shard, generation));
+        }
     }
 
     /// Notes that a copy is being opened. One that has failed before counts as failed until it is open.
     pub(crate) fn begin(&self, shard: ShardId, generation: u32) {
         self.states.send_modify(|states| _ = states.entry((shard, generation)).or_insert(CopyState::Opening));
+        self.maybe_unlisted.lock().insert((shard, generation));
     }
 
     pub(crate) fn generations(&self, shard: ShardId) -> BTreeSet<u32> {

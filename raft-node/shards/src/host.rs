@@ -90,7 +90,7 @@ impl<A: Replicated> Host<A> {
         self.known.send_if_modified(|known| {
             let is_news = is_confirmed && !known.is_confirmed || *known.map != *map;
             if is_news {
-                if let Some(term) = map.restored_term() {
+                if let Some(term) = map.restored_term(&known.map) {
                     self.groups.note_restored(term);
                 }
                 *known = Known { map: Arc::new(map.clone()), is_confirmed: is_confirmed || known.is_confirmed };

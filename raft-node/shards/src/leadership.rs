@@ -20,14 +20,17 @@ impl<A: Replicated> Shards<A> {
         E: fmt::Display + Send + 'static,
     {
         let task = Arc::new(task);
-        let mut states = self.host.copies.watch();
+        let copies = &self.host.copies;
+        let all = || copies.watch().borrow().keys().copied().collect::<Vec<_>>();
+        let mut opened = copies.opened();
         let mut tasks = JoinSet::new();
         let mut attended = BTreeSet::new();
+        let mut due = all();
         loop {
-            for (key, state) in &*states.borrow_and_update() {
-                let CopyState::Open(copy) = state else { continue };
-                if !attended.contains(key) && copy.raft().leader().has_changed().is_ok() {
-                    let (node, key, copy, task) = (self.clone(), *key, copy.clone(), task.clone());
+            for key @ (shard, generation) in due {
+                let Some(CopyState::Open(copy)) = copies.state(shard, generation) else { continue };
+                if !attended.contains(&key) && copy.raft().leader().has_changed().is_ok() {
+                    let (node, task) = (self.clone(), task.clone());
                     attended.insert(key);
                     tasks.spawn(async move {
                         if node.may_serve(key, &copy).await {
@@ -37,11 +40,15 @@ impl<A: Replicated> Shards<A> {
                     });
                 }
             }
-            tokio::select! {
+            due = tokio::select! {
                 _ = self.raft().stopped() => return,
-                _ = states.changed() => {}
-                Some(Ok(key)) = tasks.join_next() => drop(attended.remove(&key)),
-            }
+                next = opened.recv() => next.map_or_else(|_missed| all(), |key| vec![key]),
+                // The copy may have been opened again meanwhile.
+                Some(Ok(key)) = tasks.join_next() => {
+                    attended.remove(&key);
+                    vec![key]
+                }
+            };
         }
     }
 

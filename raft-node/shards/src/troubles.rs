@@ -165,7 +165,7 @@ fn check<A: Replicated>(
     moving: &mut Lasting,
 ) -> Findings {
     let mut found = Findings::default();
-    for (shard, entry) in &map.shards {
+    for (shard, entry) in map.shards.iter() {
         let moving_for = if is_moving(map, entry) { Some(moving.note(*shard)) } else { None };
         found.troubles.extend(of_voters(map, *shard, entry, nodes, moving_for).map(|trouble| (*shard, trouble)));
     }

@@ -295,7 +295,12 @@ impl<A: Replicated> Groups<A> {
         let node = Node::new(service.router.clone(), shared, home.host.clone(), home.dir.clone(), home.config.clone());
         let replica = Replica::new(node, state);
         let mut other_groups = home.other_groups.lock();
-        other_groups.retain(|other| other.strong_count() > 0);
+        // Only before the list would grow, so that opening a group does not look at all others.
+        if other_groups.len() == other_groups.capacity() {
+            other_groups.retain(|other| other.strong_count() > 0);
+            let left = other_groups.len();
+            other_groups.reserve(left);
+        }
         other_groups.push(Arc::downgrade(&replica.node));
         Ok(replica)
     }

@@ -140,17 +140,18 @@ impl<A: Replicated> Follower<A> {
         while news.wait_for(|known| known.is_confirmed).await.is_ok() {
             let now = news.borrow_and_update().clone();
             let concerns_all = !before.is_confirmed || now.map.nodes != before.map.nodes;
-            let has_changed = |shard: &ShardId| {
-                concerns_all
-                    || now.map.shards.get(shard) != before.map.shards.get(shard)
-                    || now.map.deleted.contains(shard)
+            let concerned: BTreeSet<ShardId> = if concerns_all {
+                self.keepers.lock().keys().chain(now.map.shards.keys()).copied().collect()
+            } else {
+                now.map.changed_since(&before.map)
             };
-            for (_, keeper) in self.keepers.lock().iter().filter(|(shard, _)| has_changed(shard)) {
-                keeper.wake.send_replace(());
-            }
-            for shard in now.map.shards.keys().filter(|shard| has_changed(shard)) {
-                if copy_step(&now.map, self.host.own, *shard, None) != CopyStep::Nothing {
-                    self.keeper(*shard, Vec::new());
+            for shard in concerned {
+                if let Some(keeper) = self.keepers.lock().get(&shard) {
+                    keeper.wake.send_replace(());
+                }
+                let is_listed = now.map.shards.contains_key(&shard);
+                if is_listed && copy_step(&now.map, self.host.own, shard, None) != CopyStep::Nothing {
+                    self.keeper(shard, Vec::new());
                 }
             }
             before = now;

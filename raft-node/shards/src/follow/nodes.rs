@@ -8,7 +8,6 @@ use raft_node_replica::{Leadership, ReplicaError, Replicated};
 use tokio::time::sleep;
 
 use super::retry::Retry;
-use crate::copies::CopyState;
 use crate::host::Host;
 use crate::map::{Command, MAX_SHARDS, Map};
 use crate::placement;
@@ -31,9 +30,7 @@ pub(super) async fn register<A: Replicated>(host: Arc<Host<A>>) {
 }
 
 fn registration<A: Replicated>(host: &Host<A>, map: &Map) -> Option<Command> {
-    let copies = host.copies.all().into_iter().filter(|(_, state)| !matches!(state, CopyState::SetAside));
-    let lacking = copies.map(|(group, _)| group).filter(|group| map.lacks(*group));
-    let unlisted: BTreeSet<GroupId> = lacking.take(MAX_SHARDS).collect();
+    let unlisted: BTreeSet<GroupId> = host.copies.unlisted(map).into_iter().take(MAX_SHARDS).collect();
     let entry = map.nodes.get(&host.own.id);
     if entry.is_some_and(|own| own.disk == Some(host.own.disk) && own.zone == host.zone && own.unlisted == unlisted) {
         return None;

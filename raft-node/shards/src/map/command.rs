@@ -1,7 +1,6 @@
 //! The changes of the map. Each can be repeated, and one that is refused changes nothing.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
 
 use raft_core::{GroupId, NodeId};
 use raft_node_api::ShardId;
@@ -153,9 +152,9 @@ impl App for Map {
             Command::Delete { shard } => self.delete(shard)?,
             Command::Move { shard, from, to } => self.move_copy(shard, from, to)?,
             Command::Prefer { shard, node } => {
-                let entry = self.entry_mut(shard)?;
-                let place = entry.wanted.iter().position(|id| *id == node).ok_or(MapError::NoCopy { shard, node })?;
-                entry.wanted.swap(0, place);
+                let wanted = &self.entry(shard)?.wanted;
+                let place = wanted.iter().position(|id| *id == node).ok_or(MapError::NoCopy { shard, node })?;
+                self.change(shard, |entry| entry.wanted.swap(0, place))?;
             }
             Command::Report { shard, generation, members } => self.report(shard, generation, members)?,
             Command::Reserve { generation } if generation <= self.reserved_generation => {
@@ -205,9 +204,11 @@ impl Map {
         }
     }
 
-    fn entry_mut(&mut self, shard: ShardId) -> Result<&mut ShardEntry, MapError> {
-        self.entry(shard)?;
-        self.shards.get_mut(&shard).map(Arc::make_mut).ok_or(MapError::NoShard(shard))
+    fn change(&mut self, shard: ShardId, change: impl FnOnce(&mut ShardEntry)) -> Result<(), MapError> {
+        let mut entry = self.entry(shard)?.clone();
+        change(&mut entry);
+        self.shards.insert(shard, entry);
+        Ok(())
     }
 
     /// The data directory of a node that may get a new copy.
@@ -273,7 +274,7 @@ impl Map {
             return Err(MapError::Unlisted { shard, node });
         }
         let founders = nodes.iter().map(|id| Ok((*id, self.target_disk(*id)?))).collect::<Result<_, MapError>>()?;
-        self.shards.insert(shard, Arc::new(ShardEntry::new(1, nodes, founders, false)));
+        self.shards.insert(shard, ShardEntry::new(1, nodes, founders, false));
         Ok(())
     }
 
@@ -306,7 +307,7 @@ impl Map {
             return Err(MapError::NoTarget(*node));
         }
         new.served_before = self.shards.get(&shard).map_or(0, |old| old.last_served());
-        self.shards.insert(shard, Arc::new(new));
+        self.shards.insert(shard, new);
         self.stop_restoring(shard);
         Ok(())
     }
@@ -315,10 +316,10 @@ impl Map {
         if self.deleted.contains(&shard) {
             return Ok(());
         }
-        if self.shards.remove(&shard).is_none() && self.unlisted_holders(shard).next().is_none() {
+        if self.shards.remove(shard).is_none() && self.unlisted_holders(shard).next().is_none() {
             return Err(MapError::NoShard(shard));
         }
-        Arc::make_mut(&mut self.deleted).insert(shard);
+        self.deleted.insert(shard);
         self.stop_restoring(shard);
         Ok(())
     }
@@ -331,23 +332,23 @@ impl Map {
             (Some(_), true) => Err(MapError::HasCopy { shard, node: to }),
             (Some(place), false) => {
                 self.target_disk(to)?;
-                let entry = self.entry_mut(shard)?;
-                entry.wanted[place] = to;
-                // After a move back to the founder the members stay as they are, and so no report comes.
-                entry.check_filled();
-                Ok(())
+                self.change(shard, |entry| {
+                    entry.wanted[place] = to;
+                    // After a move back to the founder the members stay as they are, and so no report comes.
+                    entry.check_filled();
+                })
             }
         }
     }
 
     /// A late report, of a deposed leader or of an older generation, is passed over.
     fn report(&mut self, shard: ShardId, generation: u32, members: Reported) -> Result<(), MapError> {
-        let entry = self.entry_mut(shard)?;
-        if entry.generation == generation && entry.members.as_ref().is_none_or(|old| old.index < members.index) {
-            entry.departed.extend(entry.founders.keys().filter(|id| !members.contains(**id)));
-            entry.members = Some(members);
-            entry.check_filled();
-        }
-        Ok(())
+        self.change(shard, |entry| {
+            if entry.generation == generation && entry.members.as_ref().is_none_or(|old| old.index < members.index) {
+                entry.departed.extend(entry.founders.keys().filter(|id| !members.contains(**id)));
+                entry.members = Some(members);
+                entry.check_filled();
+            }
+        })
     }
 }

@@ -4,18 +4,22 @@
 //! [upgrades](raft_node_replica::App#upgrades) hold. Commands name their nodes, so placement can change between versions.
 
 mod command;
+pub(crate) mod entries;
+mod ids;
 mod restore;
-mod stored;
 #[cfg(test)]
 pub(crate) mod tests;
+mod trie;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
 
 pub(crate) use command::{Command, MapError};
 use raft_core::{GroupId, LogIndex, NodeId, Term};
 use raft_node_api::ShardId;
 use serde::{Deserialize, Serialize};
+
+use self::entries::Entries;
+use self::ids::Ids;
 
 pub(crate) const MAX_NODES: usize = 1024;
 pub(crate) const MAX_SHARDS: usize = 10_000;
@@ -23,14 +27,12 @@ pub(crate) const MAX_SHARDS: usize = 10_000;
 pub(crate) const MAX_IDS: usize = 1_000_000;
 pub(crate) const MAX_COPIES: usize = 9;
 
-/// The state of the home group. A clone shares the entries of the shards.
+/// The state of the home group. The cost of a clone, and of comparing it later, does not grow with the number of shards.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Map {
     pub(crate) nodes: BTreeMap<NodeId, NodeEntry>,
-    #[serde(with = "stored::entries")]
-    pub(crate) shards: BTreeMap<ShardId, Arc<ShardEntry>>,
-    #[serde(with = "stored::value")]
-    pub(crate) deleted: Arc<BTreeSet<ShardId>>,
+    pub(crate) shards: Entries,
+    pub(crate) deleted: Ids,
     /// How often a balance was asked for. One is under way while this is ahead of `balances_done`.
     pub(crate) balances_asked: u64,
     pub(crate) balances_done: u64,
@@ -82,6 +84,11 @@ pub struct Reported {
 }
 
 impl Map {
+    /// The shards that were created, changed or deleted since the `older` map.
+    pub(crate) fn changed_since(&self, older: &Map) -> BTreeSet<ShardId> {
+        &self.shards.differences(&older.shards) | &self.deleted.differences(&older.deleted)
+    }
+
     /// The present data directory of a node that is known and not lost.
     pub(crate) fn disk(&self, node: NodeId) -> Option<u64> {
         self.nodes.get(&node)?.disk

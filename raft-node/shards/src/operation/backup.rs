@@ -62,7 +62,8 @@ impl<A: Replicated> Shards<A> {
     ) -> Result<BTreeMap<ShardId, Backup>, ReplicaError> {
         let left_out: BTreeSet<_> = left_out.into_iter().collect();
         let map = self.host.newest_map().await?;
-        if let Some(shard) = map.restore.iter().flat_map(|restore| restore.pending.difference(&left_out)).next() {
+        let mut pending = map.restore.iter().flat_map(|restore| restore.pending.iter());
+        if let Some(shard) = pending.find(|shard| !left_out.contains(shard)) {
             return Err(ReplicaError::Refused(format!("shard {shard} is yet to be restored")));
         }
         let new = create(to.as_ref()).await?;
@@ -194,7 +195,7 @@ async fn finish(
     files: Vec<(ShardId, Backup, Listed)>,
 ) -> Result<BTreeMap<ShardId, Backup>, ReplicaError> {
     let shards = files.iter().map(|(shard, _, listed)| (*shard, *listed)).collect();
-    let manifest = Manifest { id: rand::random(), shards, deleted: (*map.deleted).clone() };
+    let manifest = Manifest { id: rand::random(), shards, deleted: map.deleted.iter().collect() };
     blocking(move || folder.finish(&manifest).map_err(|error| unwritten(&folder.part, &error))).await??;
     Ok(files.into_iter().map(|(shard, backup, _)| (shard, backup)).collect())
 }

@@ -4,7 +4,7 @@
 #[cfg(test)]
 mod tests;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use raft_core::NodeId;
 use raft_node_api::ShardId;
@@ -14,34 +14,6 @@ use crate::map::{Command, MAX_COPIES, Map, MapError, NodeEntry, ShardEntry};
 /// Most shards that drains and balances keep moving at a time, in the whole cluster.
 pub(crate) const MAX_MOVES: usize = 4;
 
-/// How many copies each node should have, and how many of them should lead.
-#[derive(Default)]
-struct Load {
-    copies: BTreeMap<NodeId, usize>,
-    leads: BTreeMap<NodeId, usize>,
-}
-
-impl Load {
-    fn of(map: &Map) -> Self {
-        let mut load = Load::default();
-        for entry in map.shards.values() {
-            for (place, node) in entry.wanted.iter().enumerate() {
-                *load.copies.entry(*node).or_default() += 1;
-                *load.leads.entry(*node).or_default() += usize::from(place == 0);
-            }
-        }
-        load
-    }
-
-    fn copies(&self, node: NodeId) -> usize {
-        self.copies.get(&node).copied().unwrap_or(0)
-    }
-
-    fn leads(&self, node: NodeId) -> usize {
-        self.leads.get(&node).copied().unwrap_or(0)
-    }
-}
-
 /// How many of the `others` are in the zone of `node`. A node without a zone shares none.
 fn neighbours(map: &Map, node: NodeId, others: &[NodeId]) -> usize {
     let zone = |id: NodeId| map.nodes.get(&id)?.zone.as_deref();
@@ -50,12 +22,12 @@ fn neighbours(map: &Map, node: NodeId, others: &[NodeId]) -> usize {
 
 /// The best node for a copy beside the `others`: one that is not `down`, in the zone with the fewest of the others, and then
 /// with the fewest copies.
-fn best_target(map: &Map, load: &Load, shard: ShardId, others: &[NodeId], down: &BTreeSet<NodeId>) -> Option<NodeId> {
+fn best_target(map: &Map, shard: ShardId, others: &[NodeId], down: &BTreeSet<NodeId>) -> Option<NodeId> {
     let mut targets: Vec<NodeId> = map.targets().filter(|id| !others.contains(id)).collect();
     // Among equal nodes each shard takes another, so that no two nodes have all their shards in common.
     let first = (shard.0 as usize).checked_rem(targets.len())?;
     targets.rotate_left(first);
-    targets.into_iter().min_by_key(|id| (down.contains(id), neighbours(map, *id, others), load.copies(*id)))
+    targets.into_iter().min_by_key(|id| (down.contains(id), neighbours(map, *id, others), map.shards.load(*id).copies))
 }
 
 /// The nodes for the `copies` of a new shard, among them the `given` ones. Nodes that are `down` are chosen only if
@@ -70,13 +42,12 @@ pub(crate) fn choose(
     if !(1..=MAX_COPIES).contains(&copies) {
         return Err(MapError::Copies);
     }
-    let load = Load::of(map);
     let mut nodes = given.to_vec();
     while nodes.len() < copies {
         let too_few = MapError::TooFewNodes { shard, copies, nodes: nodes.len() };
-        nodes.push(best_target(map, &load, shard, &nodes, down).ok_or(too_few)?);
+        nodes.push(best_target(map, shard, &nodes, down).ok_or(too_few)?);
     }
-    nodes.sort_by_key(|id| (down.contains(id), load.leads(*id)));
+    nodes.sort_by_key(|id| (down.contains(id), map.shards.load(*id).leads));
     Ok(nodes)
 }
 
@@ -92,57 +63,66 @@ pub(crate) fn is_moving(map: &Map, entry: &ShardEntry) -> bool {
 
 /// The next change for the drains, for a balance, or for the spread of the leaders. `None` until the map changes.
 pub(crate) fn next_command(map: &Map, down: &BTreeSet<NodeId>) -> Option<Command> {
-    let load = Load::of(map);
+    // This is asked after each change of the map. Unless there is work, it must not read all entries.
+    let has_to_drain = map.shards.loads().any(|(node, _)| map.is_draining(node));
+    if !has_to_drain && map.balances_asked <= map.balances_done {
+        return spread_leaders(map);
+    }
     let moving = map.shards.values().filter(|entry| is_moving(map, entry)).count();
     let has_room = moving < MAX_MOVES;
-    if let Some(command) = drain(map, &load, has_room, down) {
+    if let Some(command) = drain(map, has_room, down) {
         return Some(command);
     }
     if map.balances_asked > map.balances_done && has_room {
-        if let Some(command) = balance(map, &load) {
+        if let Some(command) = balance(map) {
             return Some(command);
         }
         if moving == 0 {
-            return Some(spread_leaders(map, &load).unwrap_or(Command::Balanced { asked: map.balances_asked }));
+            return Some(spread_leaders(map).unwrap_or(Command::Balanced { asked: map.balances_asked }));
         }
     }
-    spread_leaders(map, &load)
+    spread_leaders(map)
 }
 
 fn without(nodes: &[NodeId], node: NodeId) -> Vec<NodeId> {
     nodes.iter().copied().filter(|id| *id != node).collect()
 }
 
-fn drain(map: &Map, load: &Load, has_room: bool, down: &BTreeSet<NodeId>) -> Option<Command> {
+fn drain(map: &Map, has_room: bool, down: &BTreeSet<NodeId>) -> Option<Command> {
     map.shards.iter().find_map(|(shard, entry)| {
         let mut leaving = entry.wanted.iter().copied().filter(|id| map.is_draining(*id));
         // A move to a draining node gets another target at once. That node may be dead, and the move would never end.
         let from = leaving.find(|id| if is_moving(map, entry) { !entry.voters().contains(id) } else { has_room })?;
-        let to = best_target(map, load, *shard, &without(&entry.wanted, from), down)?;
+        let to = best_target(map, *shard, &without(&entry.wanted, from), down)?;
         Some(Command::Move { shard: *shard, from, to })
     })
 }
 
 /// The move that does most to part the copies of a shard by zones, or else to even out the nodes.
-fn balance(map: &Map, load: &Load) -> Option<Command> {
+fn balance(map: &Map) -> Option<Command> {
     let resting = map.shards.iter().filter(|(_, entry)| !is_moving(map, entry));
     let copies = resting.flat_map(|(shard, entry)| entry.wanted.iter().map(move |from| (*shard, entry, *from)));
     let moves = copies.filter(|(_, _, from)| map.disk(*from).is_some()).filter_map(|(shard, entry, from)| {
         let others = without(&entry.wanted, from);
-        let to = best_target(map, load, shard, &others, &BTreeSet::new())?;
+        let to = best_target(map, shard, &others, &BTreeSet::new())?;
         let parted = neighbours(map, from, &others).checked_sub(neighbours(map, to, &others))?;
-        let difference = load.copies(from).saturating_sub(load.copies(to));
+        let difference = map.shards.load(from).copies.saturating_sub(map.shards.load(to).copies);
         (parted > 0 || difference > 1).then_some(((parted, difference), Command::Move { shard, from, to }))
     });
     moves.max_by_key(|(gain, _)| *gain).map(|(_, command)| command)
 }
 
 /// Gives a shard to another of its nodes, if that one should lead at least two shards fewer.
-fn spread_leaders(map: &Map, load: &Load) -> Option<Command> {
+fn spread_leaders(map: &Map) -> Option<Command> {
+    let is_able = |node: &NodeId| map.nodes.get(node).is_some_and(NodeEntry::takes_copies);
+    let most = map.shards.loads().map(|(_, load)| load.leads).max()?;
+    if !map.shards.loads().any(|(node, load)| is_able(&node) && load.leads < load.copies && load.leads + 1 < most) {
+        return None;
+    }
     let changes = map.shards.iter().filter_map(|(shard, entry)| {
-        let able = entry.wanted.iter().filter(|id| map.nodes.get(id).is_some_and(NodeEntry::takes_copies));
-        let node = *able.min_by_key(|id| load.leads(**id))?;
-        let difference = load.leads(*entry.wanted.first()?).saturating_sub(load.leads(node));
+        let able = entry.wanted.iter().filter(|id| is_able(id));
+        let node = *able.min_by_key(|id| map.shards.load(**id).leads)?;
+        let difference = map.shards.load(*entry.wanted.first()?).leads.saturating_sub(map.shards.load(node).leads);
         (difference > 1 && !is_moving(map, entry)).then_some((difference, Command::Prefer { shard: *shard, node }))
     });
     changes.max_by_key(|(difference, _)| *difference).map(|(_, command)| command)

@@ -7,6 +7,7 @@ use rand::{RngExt, SeedableRng};
 
 use super::*;
 use crate::map::Reported;
+use crate::map::entries::Load;
 use crate::map::tests::{SHARD, after, create, drain, ids, lose, move_copy, register, report, with_nodes};
 
 const ALL_UP: BTreeSet<NodeId> = BTreeSet::new();
@@ -39,9 +40,8 @@ fn settle(map: &mut Map) -> usize {
     panic!("the commands do not end");
 }
 
-fn spread(map: &Map, count: impl Fn(&Load, NodeId) -> usize) -> usize {
-    let load = Load::of(map);
-    let counts: Vec<_> = map.targets().map(|id| count(&load, id)).collect();
+fn spread(map: &Map, count: impl Fn(Load) -> usize) -> usize {
+    let counts: Vec<_> = map.targets().map(|id| count(map.shards.load(id))).collect();
     counts.iter().max().unwrap() - counts.iter().min().unwrap()
 }
 
@@ -50,8 +50,8 @@ fn new_shards_spread_their_copies_and_leaders() {
     let mut map = with_nodes(5);
     create_all(&mut map, 30, 3);
     assert_eq!(settle(&mut map), 0);
-    assert_eq!(spread(&map, Load::copies), 0);
-    assert_eq!(spread(&map, Load::leads), 0);
+    assert_eq!(spread(&map, |load| load.copies), 0);
+    assert_eq!(spread(&map, |load| load.leads), 0);
     assert_eq!(choose(&map, SHARD, 6, &[], &ALL_UP), Err(MapError::TooFewNodes { shard: SHARD, copies: 6, nodes: 5 }));
     assert_eq!(choose(&map, SHARD, 0, &[], &ALL_UP), Err(MapError::Copies));
 }
@@ -107,7 +107,14 @@ fn random_clusters_end_drained_balanced_and_parted_by_zones() {
             assert_eq!(entry.voters().len(), copies, "seed {seed}");
             assert_eq!(zones(&entry.wanted), possible, "seed {seed}");
         }
-        assert!(has_zones || spread(&map, Load::copies) <= 1, "seed {seed}");
+        assert!(has_zones || spread(&map, |load| load.copies) <= 1, "seed {seed}");
+
+        map.apply(Command::Delete { shard: ShardId(0) }).unwrap();
+        for node in (1..=nodes).map(NodeId) {
+            let copies = map.shards.values().filter(|entry| entry.wanted.contains(&node)).count();
+            let leads = map.shards.values().filter(|entry| entry.wanted[0] == node).count();
+            assert_eq!(map.shards.load(node), Load { copies, leads }, "seed {seed}");
+        }
     }
 }
 
@@ -117,7 +124,7 @@ fn a_zone_counts_for_more_than_the_number_of_copies() {
     let mut map = after(Map::default(), zones.map(|(node, zone)| register(node, Some(zone))));
     create_all(&mut map, 6, 2);
     assert_eq!(
-        ids::<Vec<_>>(&[1, 2, 3, 4]).iter().map(|id| Load::of(&map).copies(*id)).collect::<Vec<_>>(),
+        ids::<Vec<_>>(&[1, 2, 3, 4]).iter().map(|id| map.shards.load(*id).copies).collect::<Vec<_>>(),
         [2, 2, 2, 6]
     );
 }
