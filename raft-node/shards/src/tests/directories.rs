@@ -49,7 +49,8 @@ async fn a_disk_from_before_the_founding_does_not_found_a_shard_again() {
     let (reverted, dir) = (others[0], cluster.data_dir(others[0]));
     cluster.crash(reverted).await.unwrap();
     let image = files(&dir);
-    cluster.restart(reverted).await.unwrap();
+    // `create` passes over a node whose map is not confirmed yet.
+    cluster.restart(reverted).await.unwrap().placement().await.unwrap();
     let other = node(&cluster, holders[0]);
     assert_eq!(create(&other, SHARD, 1).await.0, [reverted]);
     assert_eq!(other.shard(SHARD).submit(5).await, Ok(5));
