@@ -2,6 +2,7 @@
 
 mod backups;
 mod calls;
+mod catch_up;
 mod directories;
 mod faults;
 mod generations;
