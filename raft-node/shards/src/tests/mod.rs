@@ -15,6 +15,7 @@ mod on_disk;
 mod remotes;
 mod repairs;
 mod same_results;
+mod scrub;
 mod small_disks;
 mod ways_out;
 
