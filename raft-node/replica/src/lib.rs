@@ -18,6 +18,7 @@ mod app;
 mod clock;
 mod events;
 mod feed;
+mod home;
 mod long_work;
 mod owners;
 mod records;

@@ -236,6 +236,9 @@ impl<A: Application> Machine<A> {
             && required_version > self.shared.events.required_version()
         {
             marker.raise(required_version);
+            if let Some(of_node) = self.shared.required_on_node.get() {
+                of_node.raise(required_version);
+            }
         }
         self.shared.events.update(|view| {
             (view.applied, view.required_version) = (applied, required_version);

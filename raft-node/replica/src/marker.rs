@@ -62,10 +62,27 @@ fn read(dir: &Path) -> io::Result<Option<Content>> {
     }
 }
 
+/// What the copies of shards in the data directory `dir` require together.
+///
+/// A copy whose file cannot be read does not count: it fails alone, when it is opened.
+pub(super) fn required_by_copies(dir: &Path) -> io::Result<Required> {
+    let mut all = Required::default();
+    let folders = match fs::read_dir(dir.join(GROUPS)) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(all),
+        folders => folders?,
+    };
+    for folder in folders {
+        let of_copy = read(&folder?.path()).ok().flatten().map_or_default(Required::from);
+        all.version = all.version.max(of_copy.version);
+        all.time |= of_copy.time;
+    }
+    Ok(all)
+}
+
 #[derive(Clone, Copy, Default, PartialEq)]
-struct Required {
-    version: u32,
-    time: bool,
+pub(super) struct Required {
+    pub(super) version: u32,
+    pub(super) time: bool,
 }
 
 impl From<Content> for Required {

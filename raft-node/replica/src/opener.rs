@@ -10,8 +10,9 @@ use raft_node_runtime::{StartError, layout, prepare_data_dir};
 use super::app::App;
 use super::disk::{AppError, DiskApp, FolderLock, OnDisk};
 use super::error::caught;
+use super::home::RequiredVersion;
 use super::machine::{Failure, Machine, check_time, check_version};
-use super::marker::{Marker, Owner};
+use super::marker::{Marker, Owner, required_by_copies};
 use super::readers::joined;
 use super::replicated::Replicated;
 
@@ -46,6 +47,18 @@ impl<A: Replicated> Opener<A> {
     /// For a builder that is never started itself.
     pub(super) fn missing() -> Self {
         Opener(Box::new(|_| Err(StartError::Missing("application"))))
+    }
+
+    /// The same for a home group, which is not opened if the application `S` is too old for a copy in its directory. What
+    /// the copies require is noted in `required`.
+    pub(super) fn beside_copies_of<S: Replicated>(self, required: RequiredVersion) -> Self {
+        Opener(Box::new(move |dir| {
+            let by_copies = required_by_copies(dir).map_err(|source| StartError::data_dir(dir, source))?;
+            check_time::<S>(by_copies.time)?;
+            check_version::<S>(by_copies.version)?;
+            required.raise(by_copies.version);
+            (self.0)(dir)
+        }))
     }
 
     /// The same, but a panic of the application becomes an error.

@@ -12,6 +12,7 @@ use super::checksums::Checksums;
 use super::clock::Clock;
 use super::events::Events;
 use super::feed::Feed;
+use super::home::{Home, RequiredVersion};
 use super::long_work::{LongWork, Work};
 use super::readers::Readers;
 
@@ -25,6 +26,10 @@ type PeerQueries = Box<dyn Fn(&[u8]) -> Option<FutureResponse> + Send + Sync>;
 pub(super) struct Shared {
     /// Of the application.
     version: u32,
+    /// Only in the home group of a node with shards.
+    pub(super) home: OnceLock<Home>,
+    /// Only in the copy of a shard: where it notes what it requires, for the status of its node.
+    pub(super) required_on_node: OnceLock<RequiredVersion>,
     pub(super) events: Arc<Events>,
     pub(super) clock: Clock,
     pub(super) feed: Feed,
@@ -43,6 +48,8 @@ impl Shared {
     pub(super) fn new(version: u32, uses_time: bool) -> Self {
         Shared {
             version,
+            home: OnceLock::new(),
+            required_on_node: OnceLock::new(),
             events: Events::new().into(),
             clock: Clock::new(uses_time),
             feed: Feed::default(),
@@ -61,8 +68,10 @@ impl Shared {
     }
 
     pub(super) fn counters(&self) -> Vec<(&'static str, u64)> {
-        let mut counters =
-            vec![(APP_VERSION, self.version.into()), (APP_REQUIRED_VERSION, self.events.required_version().into())];
+        let home = self.home.get();
+        let version = home.map_or(self.version, |home| home.version);
+        let required = home.map_or_else(|| self.events.required_version(), |home| home.required_version.get());
+        let mut counters = vec![(APP_VERSION, version.into()), (APP_REQUIRED_VERSION, required.into())];
         if self.clock.is_used {
             counters.extend([(APP_USES_TIME, 1), (APP_REQUIRES_TIME, self.clock.is_on().into())]);
         }

@@ -92,7 +92,7 @@ const GAUGES: [(&str, &str, &str); 14] = [
     ("net.clients_connected", "connected_clients", "Connections of clients"),
     ("certificate.expires", "certificate_expiry_timestamp_seconds", "When the node's certificate expires"),
     ("authority.expires", "authority_expiry_timestamp_seconds", "When the first authority of its certificates expires"),
-    (APP_VERSION, "app_version", "Version of the application of a Replica"),
+    (APP_VERSION, "app_version", "Version of the application of a Replica or of Shards"),
     (APP_REQUIRED_VERSION, "app_required_version", "Version of that application which the state requires"),
 ];
 

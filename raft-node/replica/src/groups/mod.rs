@@ -28,6 +28,7 @@ use crate::app::App;
 use crate::builder::ReplicaBuilder;
 use crate::checksums::Mode;
 use crate::handle::{Node, Replica};
+use crate::home::Home;
 use crate::machine::{Failure, Machine};
 use crate::marker::Owner;
 pub use crate::opener::Opener;
@@ -55,7 +56,10 @@ impl<A: Replicated> ReplicaBuilder<A> {
     /// The builder of a node whose home group runs `home`, and the settings of the node's other groups.
     #[doc(hidden)]
     pub fn with_home<H: App>(self, home: H) -> (ReplicaBuilder<H>, GroupSettings<A>) {
-        let (builder, settings) = self.into_home(Opener::in_memory(|| home));
+        let of_shards = Home::new(A::VERSION);
+        let opener = Opener::in_memory(|| home).beside_copies_of::<A>(of_shards.required_version.clone());
+        let (builder, settings) = self.into_home(opener);
+        builder.shared.home.get_or_init(|| of_shards);
         (builder, GroupSettings(settings))
     }
 }
@@ -267,6 +271,9 @@ impl<A: Replicated> Groups<A> {
         let shared = Shared::new(A::VERSION, A::USES_TIME);
         shared.checksums.set_mode(Mode::Replaying);
         shared.feed.keep(self.0.settings.kept_change_bytes);
+        if let Some(home) = self.0.home.shared.home.get() {
+            shared.required_on_node.get_or_init(|| home.required_version.clone());
+        }
         let of_home = &self.0.home.shared.clock;
         shared.clock.set_offset(of_home.offset());
         if let Some(jumps) = of_home.jumps.get() {
