@@ -127,6 +127,7 @@ fn shards_imports_point_one_way() {
         "follow",
         "shard",
         "troubles",
+        "report",
         "handle",
         "builder",
         "leadership",

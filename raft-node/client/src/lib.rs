@@ -76,6 +76,7 @@ mod reach;
 mod readers;
 mod search;
 mod session;
+mod shards;
 mod shared_task;
 mod span;
 

@@ -1,10 +1,12 @@
 //! The status of another node, and the counters in it that steer code.
 
+pub mod shards;
+
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use raft_core::{GroupId, NodeId};
-use raft_node_api::protocol::{FOUNDING_ID, NodeStatus, Request};
+use raft_node_api::protocol::{FOUNDING_ID, Member, NodeStatus, Request};
 use raft_node_client::Forwarder;
 use raft_node_client::miss::{Miss, judge};
 use tokio::time::Instant;
@@ -28,9 +30,9 @@ pub const CHECKSUM_MISSING: &str = "checksum.missing";
 pub const CHECKSUM_REPLAYING: &str = "checksum.replaying";
 /// 1 at a node whose store keeps history, where a delete alone frees no space.
 pub const HAS_HISTORY: &str = "history.on";
-/// The version of the application. Only a `Replica` has this counter.
+/// The version of the application. Only a `Replica` and `Shards` have this counter.
 pub const APP_VERSION: &str = "app.version";
-/// The version of the application that its state requires.
+/// The version of the application that its state requires. In a home group: the highest that a copy on the node requires.
 pub const APP_REQUIRED_VERSION: &str = "app.required_version";
 /// 1 if the application uses the agreed time.
 pub const APP_USES_TIME: &str = "app.uses_time";
@@ -108,6 +110,12 @@ pub fn is_store(status: &NodeStatus) -> bool {
 /// Whether the node understands a request for a checksum of its state.
 pub fn computes_checksums(status: &NodeStatus) -> bool {
     compares_entries(status) || app_version(status).is_some()
+}
+
+/// Whether the node has a vote by a committed membership, with the data directory that it has now.
+pub fn has_vote(status: &NodeStatus) -> bool {
+    let own = status.members.get(&status.node).filter(|member| member.identity == status.identity);
+    own.is_some_and(Member::is_voter) && status.membership_index <= status.commit_index
 }
 
 /// The peers that the node knows to have applied other entries.

@@ -5,6 +5,7 @@ use std::io;
 use raft_net::ClientConnection;
 use raft_node_api::protocol::{Request, Response};
 use raft_node_api::sessions::command_of;
+use raft_node_cluster::status::shards;
 use raft_node_runtime::server::Checker;
 
 use super::clients::is_remote;
@@ -15,9 +16,10 @@ use super::replicated::Application;
 use super::stamp;
 
 /// Members may forward commands and changes of the membership. Clients may administer the cluster, but neither write nor
-/// read raw bytes. The calls of a `Remote` go on to the check of their rights.
+/// read raw bytes. The calls of a `Remote` go on to the check of their rights. The report on shards is open to all, as the
+/// status is.
 pub(super) fn admit(caller: &str, request: &Request) -> Result<(), Response> {
-    if ClientConnection::node_named(caller).is_some() || is_remote(request) {
+    if ClientConnection::node_named(caller).is_some() || is_remote(request) || shards::is_query(request) {
         return Ok(());
     }
     let call = match request {

@@ -5,6 +5,7 @@
 //! idle replica has neither a thread nor a task for its clients. The replies go from the state machine straight to the port.
 
 mod reads;
+mod shards;
 mod watch;
 mod writes;
 
@@ -13,6 +14,7 @@ use std::sync::Arc;
 use raft_node_api::protocol::{Request, Response};
 use raft_node_api::{Consistency, RequestError};
 use raft_node_cluster::route::Router;
+use raft_node_cluster::status::shards::{QUERY, is_query};
 use raft_node_remote::wire;
 use raft_node_runtime::server::{Taker, Ticket};
 use tokio::runtime::Handle;
@@ -22,6 +24,7 @@ pub(super) use self::writes::Checked;
 #[cfg(any(test, feature = "fuzzing"))]
 pub(super) use self::writes::normalise;
 use super::error::ReplicaError;
+use super::members;
 use super::owners::Owners;
 use super::replicated::{Application, State};
 use super::rights::{Admin, Caller, Rights};
@@ -73,6 +76,9 @@ impl<A: Application> Clients<A> {
             }
             match request {
                 Request::Write { command, .. } if wire::is_remote(&command) => writes.push((ticket, command)),
+                Request::Read { query, consistency, .. } if query == QUERY => {
+                    self.runtime.spawn(self.clone().report_shards(ticket, consistency));
+                }
                 Request::Read { query, consistency: Consistency::Stale, .. } => stale.push((ticket, query)),
                 Request::Read { query, .. } => linearizable.push((ticket, query)),
                 request => self.administer(ticket, request),
@@ -82,13 +88,21 @@ impl<A: Application> Clients<A> {
         tokio::join!(self.read_stale(stale), self.read(linearizable));
     }
 
-    fn administer(&self, ticket: Ticket, request: Request) {
+    fn administer(self: &Arc<Self>, ticket: Ticket, request: Request) {
         let Some(admin) = admin_call(&request) else { return };
+        if admin == Admin::ChangeMembers
+            && let Err(refusal) = members::check_changeable(&self.router)
+        {
+            return refuse(ticket, refusal);
+        }
         if let Err(refusal) = self.rights.check_admin(self.caller(ticket.caller()), admin) {
             return refuse(ticket, refusal);
         }
         match request {
             Request::Write { command, .. } => self.router.raft.propose_batch(vec![ticket.propose(command)]),
+            Request::Member { change, .. } if self.shared.home.get().is_some() => {
+                self.runtime.spawn(self.clone().change_home(ticket, change));
+            }
             request => ticket.pass_on(request),
         }
     }
@@ -103,7 +117,7 @@ impl<A: Application> Clients<A> {
 
 impl<A: Application> Taker for Clients<A> {
     fn takes(&self, caller: &str, request: &Request) -> bool {
-        is_remote(request) || admin_call(request).is_some() && !self.caller(caller).is_member()
+        is_remote(request) || is_query(request) || admin_call(request).is_some() && !self.caller(caller).is_member()
     }
 
     fn take(self: Arc<Self>, requests: Vec<(Ticket, Request)>) {

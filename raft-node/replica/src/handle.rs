@@ -285,6 +285,7 @@ impl<A: Replicated> Replica<A> {
     /// # Errors
     /// As for `add_voter`.
     pub async fn add_learner(&self, id: NodeId, address: &str) -> Result<(), ReplicaError> {
+        members::check_changeable(&self.node.router)?;
         members::add(&self.node.router, &self.node.shared, id, address, Addition::Learner).await
     }
 
@@ -295,6 +296,7 @@ impl<A: Replicated> Replica<A> {
     /// # Errors
     /// See [`ReplicaError`]. The node may have become a learner. Repeating the call is safe, and does what is left.
     pub async fn add_voter(&self, id: NodeId, address: &str) -> Result<(), ReplicaError> {
+        members::check_changeable(&self.node.router)?;
         members::add(&self.node.router, &self.node.shared, id, address, Addition::Voter { in_place_of: None }).await
     }
 
@@ -304,6 +306,7 @@ impl<A: Replicated> Replica<A> {
     /// # Errors
     /// As for `add_voter`. With equal ids, the old member may have been removed, whatever the error is.
     pub async fn replace_member(&self, old: NodeId, new: NodeId, address: &str) -> Result<(), ReplicaError> {
+        members::check_changeable(&self.node.router)?;
         members::add(&self.node.router, &self.node.shared, new, address, Addition::Voter { in_place_of: Some(old) })
             .await
     }
@@ -316,6 +319,7 @@ impl<A: Replicated> Replica<A> {
     /// # Errors
     /// See [`ReplicaError`]. Repeating the call is safe.
     pub async fn update_address(&self, id: NodeId, address: &str) -> Result<(), ReplicaError> {
+        members::check_changeable(&self.node.router)?;
         members::update_address(&self.node.router, &self.node.shared, id, address).await
     }
 
@@ -324,6 +328,7 @@ impl<A: Replicated> Replica<A> {
     /// # Errors
     /// See [`ReplicaError`]. Repeating the call is safe, on a node that remains.
     pub async fn remove_member(&self, id: NodeId) -> Result<(), ReplicaError> {
+        members::check_changeable(&self.node.router)?;
         members::remove(&self.node.router, id).await
     }
 

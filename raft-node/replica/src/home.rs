@@ -1,12 +1,20 @@
 //! What the home group of a node knows of the shards beside it.
 
 use std::sync::atomic::{AtomicU32, Ordering};
-use std::sync::{Arc};
+use std::sync::{Arc, OnceLock};
+
+use raft_node_cluster::status::shards::Report;
+
+use super::error::ReplicaError;
+
+type Reporter = Box<dyn Fn() -> Result<Report, ReplicaError> + Send + Sync>;
 
 pub(super) struct Home {
     /// Of the shards' application.
     pub(super) version: u32,
     pub(super) required_version: RequiredVersion,
+    /// Set once the node follows its map. The home group answers clients before that.
+    pub(super) reporter: OnceLock<Reporter>,
 }
 
 /// The highest version that a copy on this node has required since the node's start. Clones share it.
@@ -15,7 +23,12 @@ pub(super) struct RequiredVersion(Arc<AtomicU32>);
 
 impl Home {
     pub(super) fn new(version: u32) -> Self {
-        Home { version, required_version: RequiredVersion::default() }
+        Home { version, required_version: RequiredVersion::default(), reporter: OnceLock::new() }
+    }
+
+    /// By the map that this node has applied.
+    pub(super) fn report(&self) -> Result<Report, ReplicaError> {
+        self.reporter.get().ok_or_else(|| ReplicaError::Unavailable("the node is starting".to_owned()))?()
     }
 }
 

@@ -5,9 +5,9 @@ use std::time::Duration;
 use raft_core::{GroupId, NodeId, Status};
 use raft_net::founding::Stated;
 use raft_net::harmless;
-use raft_node_api::MemberInfo;
 use raft_node_api::joining::{self, Conflict, Goal, Step};
 use raft_node_api::protocol::{Member, NodeStatus, Request};
+use raft_node_api::{MemberInfo, ShardId};
 use raft_node_client::Forwarder;
 use raft_node_cluster::address::parse_peer_address;
 use raft_node_cluster::members::{Known, Obstacle, Verdict, judge};
@@ -22,6 +22,9 @@ use super::shared::{OWN_ADDRESS, RESTORING, Shared, address_counter};
 /// How long a member may take to answer at its former address.
 const FORMER_ADDRESS_TIMEOUT: Duration = Duration::from_secs(3);
 
+/// How long a node with an empty directory may take to answer. A client waits meanwhile.
+const SUCCESSOR_TIMEOUT: Duration = Duration::from_secs(2);
+
 /// What a node is added as.
 #[derive(Clone, Copy)]
 pub(super) enum Addition {
@@ -30,6 +33,15 @@ pub(super) enum Addition {
     Voter {
         in_place_of: Option<NodeId>,
     },
+}
+
+/// Refuses a change that a user or a client asks for in the group of a shard. The shard's leader would undo it.
+pub(super) fn check_changeable(router: &Router) -> Result<(), ReplicaError> {
+    let Some((shard, _)) = ShardId::of(router.raft.group()) else { return Ok(()) };
+    Err(ReplicaError::Refused(format!(
+        "the map decides about the members of shard {shard}: call `Shards::move_copy`, `Shards::remove_node` or \
+         `Shards::replace_node`"
+    )))
 }
 
 /// Adds the node at `address`, whose program must have what the state requires.
@@ -114,9 +126,6 @@ pub(super) async fn update_address(
     id: NodeId,
     address: &str,
 ) -> Result<(), ReplicaError> {
-    if router.raft.group() != GroupId::FIRST {
-        return Err(ReplicaError::Refused("an address belongs to the node, and not to the copy of a shard".to_owned()));
-    }
     let address = checked(id, address).map_err(ReplicaError::Refused)?;
     let own = settled(router.begin(Repeat::Harmless)).await?;
     let member = Member::all_of(&own.membership).remove(&id);
@@ -141,6 +150,13 @@ async fn has_moved(router: &Router, member: &Member, found: &NodeStatus, address
     let Ok(there) = Newcomer::new(router, found.node, &member.address) else { return false };
     let answer = there.fetch(Instant::now() + FORMER_ADDRESS_TIMEOUT).await;
     !answer.is_ok_and(|status| status.identity == found.identity)
+}
+
+/// Whether a node with an empty log answers under the id of a member, at that member's address.
+pub(super) async fn runs_empty(router: &Router, id: NodeId) -> bool {
+    let address = router.raft.addresses().borrow().get(&id).cloned();
+    let Some(Ok(there)) = address.map(|address| Newcomer::new(router, id, &address)) else { return false };
+    there.fetch(Instant::now() + SUCCESSOR_TIMEOUT).await.is_ok_and(|status| status.last_index == 0)
 }
 
 /// Writes into the log that the member which was `found` is at `address`.

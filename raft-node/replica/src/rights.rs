@@ -73,7 +73,8 @@ pub enum Call<'a, Command, Query> {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Admin {
-    /// Adds, promotes, moves or removes members.
+    /// Adds, promotes, moves or removes members. With `Shards`, no client changes the members of a shard, or removes or
+    /// demotes a node that has copies.
     ChangeMembers,
     /// Makes another node the leader.
     TransferLeadership,

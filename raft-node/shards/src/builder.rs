@@ -84,7 +84,9 @@ impl<A: Replicated> ShardsBuilder<A> {
     /// Serves [`Remote`](raft_node_replica::Remote)s, as [`ReplicaBuilder::serve_clients`] does. `allows` gets the client's
     /// name, the shard, and the call. This includes [`answer_queries`](Self::answer_queries).
     ///
-    /// The shard is `None` for an administrative call to the home group. No client can read or write the map.
+    /// The shard is `None` for an administrative call to the home group. Whatever `allows` says, no client writes the map,
+    /// changes the members of a shard, or removes or demotes a node that has copies. Every client can ask where the copies
+    /// are, and which troubles the node sees.
     pub fn serve_clients(
         self,
         allows: impl Fn(&str, Option<ShardId>, Call<'_, A::Command, <A::State as Queries>::Query>) -> bool
@@ -111,7 +113,8 @@ impl<A: Replicated> ShardsBuilder<A> {
     /// tasks run on the calling Tokio runtime, which needs I/O and timers, and must live as long as the node.
     ///
     /// # Errors
-    /// Nothing is left running. The message says what to mend.
+    /// Nothing is left running. The message says what to mend. The node does not start if one of its copies requires a newer
+    /// [version](App::VERSION) of the application, or the agreed time that this program lacks.
     pub async fn start(self) -> Result<Shards<A>, StartError> {
         let (home, rest) = self.split()?;
         rest.start(home.start().await?).await

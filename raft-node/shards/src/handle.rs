@@ -17,6 +17,7 @@ use crate::copies::CopyState;
 use crate::follow::Follower;
 use crate::host::Host;
 use crate::overview::Placement;
+use crate::report;
 use crate::shard::Shard;
 use crate::troubles::{self, Findings};
 
@@ -48,6 +49,7 @@ impl<A: Replicated> Shards<A> {
         let remote =
             Remote::of_node(host.groups.home_router().forwarder.clone(), host.home.raft().group(), host.timeout());
         let findings = troubles::watch(host.clone(), &follower);
+        report::serve(&host, findings.clone());
         Shards { host, follower, findings, remote, placing: Arc::default() }
     }
 
@@ -63,8 +65,8 @@ impl<A: Replicated> Shards<A> {
 
     /// This node's copy of a shard, if it has one with a vote. It is for reads with a closure, and for events.
     ///
-    /// The copy stops when it is moved away. Change its members only through [`move_copy`](Self::move_copy): the shard's
-    /// leader undoes other changes.
+    /// The copy stops when it is moved away. Its calls that change members are refused: use
+    /// [`move_copy`](Self::move_copy).
     pub fn local(&self, shard: ShardId) -> Option<Replica<A>> {
         self.host.serving(shard)
     }

@@ -47,6 +47,8 @@ mod shard;
 
 mod troubles;
 
+mod report;
+
 mod handle;
 
 mod builder;

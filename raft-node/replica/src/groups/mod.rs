@@ -5,6 +5,7 @@
 
 mod calls;
 mod folder;
+mod members;
 pub mod setters;
 
 use std::collections::BTreeSet;
@@ -19,6 +20,7 @@ use raft_node_api::StateMachine;
 use raft_node_api::protocol::{Request, Response};
 use raft_node_cluster::node::{ClusterNode, FutureResponse};
 use raft_node_cluster::route::Router;
+use raft_node_cluster::status::shards::Report;
 use raft_node_cluster::trouble::FailureKind;
 use raft_node_runtime::{Fatal, GroupError, GroupOptions, StartError};
 use tokio::sync::{Semaphore, oneshot, watch};
@@ -27,6 +29,7 @@ use self::folder::Folder;
 use crate::app::App;
 use crate::builder::ReplicaBuilder;
 use crate::checksums::Mode;
+use crate::error::ReplicaError;
 use crate::handle::{Node, Replica};
 use crate::home::Home;
 use crate::machine::{Failure, Machine};
@@ -157,6 +160,14 @@ impl<A: Replicated> Groups<A> {
     /// See [`Router::set_detour`].
     pub fn set_detour(&self, copy: &Replica<A>, nodes: impl Fn() -> Vec<NodeId> + Send + Sync + 'static) {
         copy.node.router.set_detour(nodes);
+    }
+
+    /// Sets what tells clients of the shards, and tells the home group which nodes have copies. Until then both wait. Only
+    /// the first call has an effect.
+    pub fn report_with(&self, report: impl Fn() -> Result<Report, ReplicaError> + Send + Sync + 'static) {
+        if let Some(home) = self.0.home.shared.home.get() {
+            home.reporter.get_or_init(|| Box::new(report));
+        }
     }
 
     /// Options with the builder's snapshot policy and its settings of the protocol.

@@ -99,7 +99,7 @@ async fn each_group_has_its_own_state_versions_checksums_and_members() {
     verify(&second[2]).await;
 
     let joined = nodes[3].open(ONE, nodes[3].options().join(true), Opener::in_memory(Sum::default)).await.unwrap();
-    first[1].replace_member(NodeId(1), spare, &address).await.unwrap();
+    Groups::add_voter(&first[1], spare, &address, Some(NodeId(1))).await.unwrap();
     assert_eq!(joined.submit(1).await, Ok(3));
     assert_eq!(joined.raft().status().await.unwrap().membership.voters(), [2, 4].map(NodeId));
     verify(&joined).await;

@@ -4,6 +4,7 @@ use std::convert::Infallible;
 
 use raft_core::{NodeId, Role};
 use raft_node_api::ShardId;
+use raft_node_replica::groups::Groups;
 use raft_node_replica::{Replica, ReplicaError, Replicated};
 use raft_node_runtime::RaftState;
 use tokio::time::sleep;
@@ -64,7 +65,7 @@ impl<A: Replicated> Leader<'_, A> {
             }
             LeaderStep::Remove(node) => {
                 if self.is_still_due(&step).await? {
-                    self.copy.remove_member(node).await?;
+                    Groups::remove_member(self.copy, node).await?;
                 }
             }
             LeaderStep::Add { node, in_place_of } => {
@@ -87,14 +88,11 @@ impl<A: Replicated> Leader<'_, A> {
 
     async fn add(&self, node: NodeId, in_place_of: Option<NodeId>) -> Result<(), ReplicaError> {
         let address = self.follower.host.address(node).ok_or(MapError::NoNode(node))?;
-        let added = match in_place_of {
-            Some(old) => self.copy.replace_member(old, node, &address).await,
-            None => self.copy.add_voter(node, &address).await,
-        };
+        let added = Groups::add_voter(self.copy, node, &address, in_place_of).await;
         let is_learner = self.copy.raft().watch().borrow().membership.learners().contains(&node);
         if matches!(added, Err(ReplicaError::Refused(_))) && is_learner {
             // The node may have deleted the copy that was added, and opened one with another identity.
-            self.copy.remove_member(node).await?;
+            Groups::remove_member(self.copy, node).await?;
         }
         added
     }

@@ -8,6 +8,7 @@ mod faults;
 mod generations;
 mod log_budget;
 mod many;
+mod members;
 #[cfg(feature = "monitoring")]
 mod monitoring;
 mod moves;
