@@ -197,7 +197,7 @@ pub(super) struct StatusArgs {
     /// Show where the time of writes goes instead, on nodes with `timings = true` in `[metrics]`
     #[arg(long)]
     pub(super) timings: bool,
-    /// Only say whether the cluster goes on without this node; the exit code is 0 if it does
+    /// Only say whether the cluster, and each of its shards, goes on without this node; the exit code is 0 if it does
     #[arg(long, value_name = "ID", conflicts_with = "timings", value_parser = clap::value_parser!(u64).range(1..))]
     pub(super) can_stop: Option<u64>,
     #[command(flatten)]

@@ -95,11 +95,13 @@ pub(super) enum Command {
     #[command(subcommand)]
     Upgrade(upgrade::UpgradeCommand),
     /// Show what each node knows of itself
+    ///
+    /// With shards, it also shows their problems. The exit code is then 4 if a shard takes no commands, and 1 for any other problem.
     Status(StatusArgs),
     /// Compare the stores of all members at one index; fails unless all agree
     ///
     /// Each node reads its whole store. One whose store differs from those of a majority counts as damaged: it stops
-    /// serving, and is rebuilt from the others unless it has `repair = false`.
+    /// serving, and is rebuilt from the others unless it has `repair = false`. With shards, the copies of each are compared.
     Verify(verify::VerifyArgs),
     /// Show or change who belongs to the cluster
     Member(MemberArgs),
@@ -108,6 +110,8 @@ pub(super) enum Command {
     /// The snapshots stay in the data directories. For a file, use `raft-node backup`.
     Snapshot(SnapshotArgs),
     /// Have the leader hand over to another node, without a failed write
+    ///
+    /// With shards, this is the leader of the home group. The leaders of the shards spread by themselves.
     Transfer(TransferArgs),
     /// Make a node that is stopped the only voter, when a majority of the others is lost for good
     ///

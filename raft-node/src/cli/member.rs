@@ -1,5 +1,6 @@
 //! `raft-node member`: who belongs to the cluster.
 
+mod copies;
 mod replace;
 
 use std::collections::BTreeMap;
@@ -57,12 +58,13 @@ enum MemberCommand {
     /// Remove nodes; the leader may be one of them
     ///
     /// Nodes that were removed can be stopped. To bring one back, also after its disk was lost, start it with an empty
-    /// data directory and `--join`, and add it again.
+    /// data directory and `--join`, and add it again. A node with copies of shards is refused: call `Shards::remove_node`.
     Remove(RemoveArgs),
     /// Let a node whose disk is lost take its place again
     ///
     /// Start the node first, with an empty data directory. The former member is removed, and the node is added in its
-    /// role. If this is interrupted, repeat it: it then adds the node, and gives it a vote.
+    /// role. If this is interrupted, repeat it: it then adds the node, and gives it a vote. With shards, the command
+    /// ends when the node has all its copies again.
     Replace(replace::ReplaceArgs),
 }
 
@@ -147,7 +149,10 @@ pub(super) fn run(args: &MemberArgs) -> Result<Done> {
         let operator = Operator { args: &args.client, config, client };
         match &args.command {
             MemberCommand::List => list(&args.client, &operator.client).await,
-            MemberCommand::Add(add) => operator.add(add).await,
+            MemberCommand::Add(add) => {
+                let (role, index) = operator.add(add).await?;
+                operator.report(&[add.id], role, index)
+            }
             MemberCommand::Promote(promote) => operator.promote(promote).await,
             MemberCommand::Demote(demote) => operator.demote(demote).await,
             MemberCommand::Update(update) => operator.update(update).await,
@@ -265,7 +270,8 @@ impl Operator<'_> {
         commands::connect(self.args, config)
     }
 
-    async fn add(&self, args: &AddArgs) -> Result<Done> {
+    /// Returns the node's role, and the index of the change.
+    async fn add(&self, args: &AddArgs) -> Result<(&'static str, u64)> {
         let (id, address) = (NodeId(args.id), &args.address);
         let newest = newest(&self.client).await?;
         let known = newest.members.get(&id);
@@ -299,10 +305,10 @@ impl Operator<'_> {
             if let (Some(update), Some(_)) = (steps.first(), known) {
                 self.stays_so(id, update).await?;
             }
-            return self.report(&[args.id], "learner", index);
+            return Ok(("learner", index));
         };
         match self.change_while(&promotion, args.wait, Some(id)).await {
-            Ok(index) => self.report(&[args.id], "voter", index),
+            Ok(index) => Ok(("voter", index)),
             Err(Error::ChangeRefused { why, .. }) => {
                 let now = self::newest(&self.client).await.unwrap_or_default();
                 let unsent = now.unsent_snapshots.get(&id).map(|why| format!("; it did not get a snapshot: {why}"));
@@ -323,6 +329,9 @@ impl Operator<'_> {
 
     async fn promote(&self, args: &PromoteArgs) -> Result<Done> {
         let (voters, removed) = (nodes(&args.ids), nodes(&args.replace));
+        if !removed.is_empty() {
+            self.check_without_copies(&self.client.status_of_all().await, &removed).await?;
+        }
         let index =
             self.change(MemberChange { voters, removed, forced: args.force, ..MemberChange::default() }).await?;
         if args.replace.is_empty() {
@@ -343,20 +352,24 @@ impl Operator<'_> {
 
     async fn demote(&self, args: &DemoteArgs) -> Result<Done> {
         let learners = nodes(&args.ids);
-        if let Some(id) = newest(&self.client).await.ok().and_then(|newest| {
+        let answers = self.client.status_of_all().await;
+        if let Some(id) = newest_of(&answers, Instant::now()).ok().and_then(|newest| {
             let is_stranger = |id: &&NodeId| !newest.members.contains_key(id);
             learners.iter().find(is_stranger).copied()
         }) {
             bail!("node {id} is no member");
         }
+        self.check_without_copies(&answers, &learners).await?;
         let index = self.change(MemberChange { learners, forced: args.force, ..MemberChange::default() }).await?;
         self.report(&args.ids, "learner", index)
     }
 
     async fn remove(&self, args: &RemoveArgs) -> Result<Done> {
         let removed = nodes(&args.ids);
+        let answers = self.client.status_of_all().await;
+        self.check_without_copies(&answers, &removed).await?;
         // The leader refuses a change as a whole if it removes a node that is no member any more.
-        let newest = newest(&self.client).await.unwrap_or_default();
+        let newest = newest_of(&answers, Instant::now()).unwrap_or_default();
         let is_gone = |id: &NodeId| newest.is_leader() && !newest.members.contains_key(id);
         let members: Vec<NodeId> = removed.iter().copied().filter(|id| !is_gone(id)).collect();
         let removed = if members.is_empty() { removed } else { members };

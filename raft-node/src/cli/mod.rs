@@ -34,6 +34,7 @@ mod revoke;
 mod scratch;
 mod serve;
 mod settings;
+mod shards;
 mod signals;
 mod snapshot;
 mod status;

@@ -16,7 +16,7 @@ use crate::daemon::{check_recovery, stopped, survivor};
 
 pub(super) fn run(args: &RecoverArgs) -> Result<Done> {
     offline::prepare(&args.node)?;
-    let config = offline::config_with_data(&args.node, "ReplicaBuilder::survivor")?;
+    let config = offline::config_with_data(&args.node, ["ReplicaBuilder::survivor", "ShardsBuilder::survivor_async"])?;
     let (id, dir) = (config.id, config.data_dir.display().to_string());
     if Engine::found_in(config.data_dir.join(layout::LOG)).is_none() {
         bail!("there is no log of a node in {dir}");

@@ -20,7 +20,7 @@ use crate::daemon::{check_restore, refuse_etcd_data, stopped};
 
 pub(super) fn run(RestoreArgs { backup: args, engine, bump, others }: &RestoreArgs) -> Result<Done> {
     offline::prepare(&args.node)?;
-    let mut config = offline::config(&args.node, "ReplicaBuilder::restore")?;
+    let mut config = offline::config(&args.node, ["ReplicaBuilder::restore", "Shards::restore"])?;
     config.engine = engine.map(Into::into).or(config.engine);
     let id = config.id;
     refuse_etcd_data(&config)?;

@@ -2,23 +2,23 @@
 
 mod can_stop;
 mod crl;
-
-use std::collections::BTreeMap;
+mod problems;
+mod quorums;
 
 use anyhow::{Result, bail};
 use raft_core::NodeId;
 use raft_node::Stage;
-use raft_node::client::Error;
+use raft_node::client::Client;
 use raft_node::client::protocol::{NodeStatus, SnapshotTransfer};
 use raft_node_cluster::monitoring::split_brain;
 use raft_node_cluster::monitoring::text::{lacks, size};
 use raft_node_cluster::status::{STORE_BYTES, STORE_KEYS};
 use serde_json::{Value, json};
 
+use self::problems::Problems;
 use super::commands::reason;
+use super::shards::{Answers, Survey};
 use super::{ClientArgs, Done, StatusArgs, commands, output, verify};
-
-type Answers = BTreeMap<NodeId, Result<NodeStatus, Error>>;
 
 const HEADERS: [&str; 14] = [
     "NODE", "ROLE", "TERM", "LEADER", "START", "COMMIT", "APPLIED", "DURABLE", "LAST", "FREE", "KEYS", "SIZE", "CRL",
@@ -29,13 +29,22 @@ pub(super) fn run(args: &StatusArgs) -> Result<Done> {
     let StatusArgs { client: args, timings, can_stop } = args;
     commands::with_client(args, false, async |client| {
         let answers = client.status_of_all().await;
+        let survey = Survey::take(&client, &answers).await;
+        let problems = survey.as_ref().map(Problems::of);
         if can_stop.is_some() {
             // The verdict is all that is printed.
         } else if args.json {
-            output::json(&as_json(&answers))?;
+            let mut document = as_json(&answers);
+            if let Some(problems) = &problems {
+                document["shards"] = problems.as_json();
+            }
+            output::json(&document)?;
         } else {
             let table = if *timings { timings_table(&answers) } else { as_table(&answers) };
             output::text(table.trim_end())?;
+            if let Some(problems) = &problems {
+                output::text(&format!("\n{}", problems.as_text()))?;
+            }
         }
         if let Some([one, other]) = split_brain(&answers) {
             bail!(
@@ -45,20 +54,31 @@ pub(super) fn run(args: &StatusArgs) -> Result<Done> {
         }
         verify::check_histories(answers.values().flatten())?;
         if let Some(id) = can_stop {
-            return say_if_can_stop(args, NodeId(*id), &answers);
+            return say_if_can_stop(args, &client, NodeId(*id), &answers, survey.as_ref()).await;
         }
-        let led = answers.values().flatten().any(NodeStatus::is_leader);
-        Ok(if led { Done::Ok } else { Done::NoLeader })
+        if !answers.values().flatten().any(NodeStatus::is_leader) {
+            return Ok(Done::NoLeader);
+        }
+        problems.map_or(Ok(Done::Ok), |problems| problems.outcome())
     })
 }
 
-fn say_if_can_stop(args: &ClientArgs, id: NodeId, answers: &Answers) -> Result<Done> {
-    let leaders = answers.values().flatten().filter(|status| status.is_leader());
-    let Some(leader) = leaders.max_by_key(|status| status.term) else {
+async fn say_if_can_stop(
+    args: &ClientArgs,
+    client: &Client,
+    id: NodeId,
+    answers: &Answers,
+    shards: Option<&Survey>,
+) -> Result<Done> {
+    let Some(leader) = can_stop::leader(answers) else {
         output::notice(args, "error", &format!("do not stop node {id}: no node that answers leads"));
         return Ok(Done::NoLeader);
     };
-    let why = can_stop::judge(id, leader, answers)?;
+    let mut why = can_stop::judge(id, leader, answers)?;
+    if let Some(survey) = shards {
+        quorums::check(client, survey, id, leader, answers).await?;
+        why.push_str("; no shard would lose its quorum");
+    }
     output::line(args, &json!({ "node": id, "can_stop": true }), &why)?;
     Ok(Done::Ok)
 }
@@ -188,10 +208,11 @@ fn note(status: &NodeStatus, all: &Answers) -> String {
 
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeMap;
     use std::time::Duration;
 
     use raft_node::client::protocol::{Lag, Member};
-    use raft_node::client::{Complaints, Missing};
+    use raft_node::client::{Complaints, Error, Missing};
 
     use super::*;
 

@@ -1,9 +1,11 @@
 //! `raft-node verify`: all members compute a checksum of their store at one index, and these are compared.
 
+mod each_shard;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use anyhow::{Context as _, Result, bail};
+use anyhow::{Context as _, Result, bail, ensure};
 use bytes::Bytes;
 use clap::Args;
 use futures_util::future::join_all;
@@ -13,8 +15,10 @@ use raft_node::client::{Client, Error};
 use raft_node_cluster::status::{app_version, checksum, computes_checksums, differing_peers, has_begun_checksum};
 use raft_node_cluster::verify::{Checksums, against, await_checksum, await_replay, groups, list};
 use raft_node_kv::Checksum;
-use serde_json::json;
+use serde_json::{Value, json};
 
+use self::each_shard::Compared;
+use super::shards::{Answers, Survey};
 use super::values::parse_duration;
 use super::{ClientArgs, Done, commands, output};
 
@@ -31,40 +35,68 @@ pub(super) struct VerifyArgs {
 
 pub(super) fn run(args: &VerifyArgs) -> Result<Done> {
     commands::with_client(&args.client, false, async |client| {
-        let id = rand::random();
-        // First, so that the nodes know of every change of the members that was made before.
-        let written = client.write(request(&client, id, args.wait).await?).await;
-        let answers = client.status_of_all().await;
-        // A `Replica` may answer only when it has its checksum, which can take longer than the timeout.
-        let has_begun = answers.values().flatten().any(|status| has_begun_checksum(status, id));
-        if !(has_begun && matches!(written, Err(Error::OutcomeUnknown { .. }))) {
-            written.context(NOT_ASKED)?;
-        }
-        let newest = answers.values().flatten().max_by_key(|status| (status.term, status.membership_index));
-        let members = &newest.context("no node tells who the members are")?.members;
-        let asked = members.iter().map(async |(&node, member)| match answers.get(&node) {
-            Some(Err(error)) => (node, Err(commands::reason(node, error))),
-            _ => {
-                let fetch = || async { client.status(node).await.map_err(|error| commands::reason(node, &error)) };
-                (node, await_checksum(fetch, member.identity, id, args.wait).await)
+        let Round { answers, finished, checksums } =
+            compare(&client, async || client.status_of_all().await, args.wait).await?;
+        let shards = match Survey::take(&client, &answers).await {
+            Some(survey) => Some(Compared::all(&client, &survey, args.wait).await),
+            None => None,
+        };
+        show(&args.client, &checksums, shards.as_ref())?;
+        check_histories(answers.values().flatten().chain(&finished))?;
+        let verdict = match (judge(&checksums), shards.map(|shards| shards?.judge())) {
+            (home, None) => home.map(|()| "the stores of all members agree".to_owned())?,
+            (Ok(()), Some(shards)) => {
+                format!("the maps of all members agree, and the copies of all {} shards", shards?)
             }
-        });
-        let statuses: BTreeMap<_, _> = join_all(asked).await.into_iter().collect();
-        let of = |status: &Result<_, String>| checksum(status.as_ref()?).ok_or_else(|| "it has no checksum".to_owned());
-        let checksums: Checksums = statuses.iter().map(|(node, status)| (*node, of(status))).collect();
-        show(&args.client, &checksums)?;
-        check_histories(answers.values().flatten().chain(statuses.values().flatten()))?;
-        judge(&checksums)?;
+            (Err(home), Some(Ok(_))) => bail!("the map: {home}"),
+            (Err(home), Some(Err(shards))) => bail!("{shards}\nthe map: {home}"),
+        };
         if !args.client.json {
-            output::hint("the stores of all members agree");
+            output::hint(&verdict);
         }
         Ok(Done::Ok)
     })
 }
 
+/// One comparison of the members of a group.
+struct Round {
+    /// The statuses just after the request.
+    answers: Answers,
+    /// The statuses of the members that have their checksum.
+    finished: Vec<NodeStatus>,
+    checksums: Checksums,
+}
+
+/// Has the members of the group of `client` compute their checksums. `statuses` asks all its nodes.
+async fn compare(client: &Client, statuses: impl AsyncFn() -> Answers, wait: Duration) -> Result<Round> {
+    let id = rand::random();
+    // First, so that the nodes know of every change of the members that was made before.
+    let written = client.write(request(client, statuses().await, id, wait).await?).await;
+    let answers = statuses().await;
+    // A `Replica` may answer only when it has its checksum, which can take longer than the timeout.
+    let has_begun = answers.values().flatten().any(|status| has_begun_checksum(status, id));
+    if !(has_begun && matches!(written, Err(Error::OutcomeUnknown { .. }))) {
+        written.context(NOT_ASKED)?;
+    }
+    let newest = answers.values().flatten().max_by_key(|status| (status.term, status.membership_index));
+    let members = newest.map(|status| &status.members).filter(|members| !members.is_empty());
+    let asked = members.context("no node tells who the members are")?.iter().map(async |(&node, member)| {
+        let fetch = || async { client.status(node).await.map_err(|error| commands::reason(node, &error)) };
+        match answers.get(&node) {
+            Some(Ok(_)) => (node, await_checksum(fetch, member.identity, id, wait).await),
+            Some(Err(error)) => (node, Err(commands::reason(node, error))),
+            None => (node, Err("it does not answer".to_owned())),
+        }
+    });
+    let statuses: BTreeMap<_, _> = join_all(asked).await.into_iter().collect();
+    let of = |status: &Result<_, String>| checksum(status.as_ref()?).ok_or_else(|| "it has no checksum".to_owned());
+    let checksums = statuses.iter().map(|(node, status)| (*node, of(status))).collect();
+    Ok(Round { answers, finished: statuses.into_values().flatten().collect(), checksums })
+}
+
 /// The command that asks these nodes for their checksums. A state machine of the user's would take any for its own.
-async fn request(client: &Client, id: u32, wait: Duration) -> Result<Bytes> {
-    let answers = client.status_of_all().await;
+async fn request(client: &Client, answers: Answers, id: u32, wait: Duration) -> Result<Bytes> {
+    ensure!(!answers.is_empty(), "no node with a copy answers");
     let statuses: Vec<_> = answers.values().flatten().cloned().collect();
     if statuses.is_empty()
         && let Some(Err(error)) = answers.into_values().next()
@@ -85,13 +117,22 @@ async fn request(client: &Client, id: u32, wait: Duration) -> Result<Bytes> {
     }
 }
 
-fn show(args: &ClientArgs, checksums: &Checksums) -> Result<()> {
+fn checksums_as_json(checksums: &Checksums) -> Value {
+    let nodes = checksums.iter().map(|(node, found)| match found {
+        Ok((index, value)) => json!({ "node": node, "index": index, "checksum": format!("{value:016x}") }),
+        Err(why) => json!({ "node": node, "error": why }),
+    });
+    nodes.collect()
+}
+
+/// Only JSON has the checksums of the `shards`. For people, the error names those that do not agree.
+fn show(args: &ClientArgs, checksums: &Checksums, shards: Option<&Result<Compared>>) -> Result<()> {
     if args.json {
-        let nodes = checksums.iter().map(|(node, found)| match found {
-            Ok((index, value)) => json!({ "node": node, "index": index, "checksum": format!("{value:016x}") }),
-            Err(why) => json!({ "node": node, "error": why }),
-        });
-        return output::json(&json!({ "nodes": nodes.collect::<Vec<_>>() }));
+        let mut document = json!({ "nodes": checksums_as_json(checksums) });
+        if let Some(shards) = shards {
+            document["shards"] = shards.as_ref().map_or(Value::Null, Compared::as_json);
+        }
+        return output::json(&document);
     }
     let rows = checksums.iter().map(|(node, found)| match found {
         Ok((index, value)) => [node.to_string(), index.to_string(), format!("{value:016x}")],

@@ -23,7 +23,7 @@ use super::services::{self, Services};
 use super::signals::Signals;
 use super::{advice, damage, layout, new_cluster, secret_peers, survivor};
 
-const START_A_REPLICA: &str = "its own program calls `ReplicaBuilder::start`";
+const START_A_REPLICA: &str = "its own program calls `ReplicaBuilder::start` or `ShardsBuilder::start`";
 
 /// Runs a node until it is told to stop, fails, or is to start again. `joins` is whether the command line says so.
 pub(crate) async fn run(mut config: NodeConfig, joins: bool, signals: Signals) -> Result<End> {
@@ -113,7 +113,7 @@ pub(crate) fn refuse_replica(config: &NodeConfig, advice: &str) -> Result<()> {
     let file = config.data_dir.join(layout::REPLICA);
     anyhow::ensure!(
         !file.exists(),
-        "the data directory is that of a `Replica`, as {} says, and has no key-value store: {advice}",
+        "the data directory is that of a `Replica` or of `Shards`, as {} says, and has no key-value store: {advice}",
         file.display()
     );
     Ok(())

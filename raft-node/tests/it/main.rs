@@ -53,6 +53,7 @@ mod scrub;
 mod secrets;
 mod sessions;
 mod setup;
+mod shards_commands;
 mod snapshots;
 mod space;
 mod synced_files;

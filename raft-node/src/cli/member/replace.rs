@@ -5,13 +5,15 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, Result, bail, ensure};
 use clap::Args;
 use raft_core::NodeId;
+use raft_node::MemberInfo;
 use raft_node::client::protocol::{Member, NodeStatus};
 use raft_node::client::{Client, Error};
 use raft_node::config::flags::parse_peer_address;
-use raft_node_api::joining::removal;
+use raft_node_api::joining::{removal, update};
 use raft_node_cluster::members::{Known, Obstacle, Verdict, judge};
 
-use super::{AddArgs, Done, Operator, PAUSE, newest, parse_duration};
+use super::{AddArgs, Done, Operator, PAUSE, newest_of, parse_duration};
+use crate::cli::shards::Survey;
 
 /// How long a node that was started as an initial voter may take to begin anew, once its predecessor is removed.
 const RESTART: Duration = Duration::from_secs(20);
@@ -52,19 +54,33 @@ async fn status_after_contact(id: NodeId, there: &Client) -> Result<NodeStatus, 
 impl Operator<'_> {
     pub(super) async fn replace(&self, args: &ReplaceArgs) -> Result<Done> {
         let id = NodeId(args.id);
-        let cluster = newest(&self.client).await?;
+        let start = Instant::now();
+        let answers = self.client.status_of_all().await;
+        let cluster = newest_of(&answers, start)?;
+        let shards = Survey::take(&self.client, &answers).await;
+        if let Some(survey) = &shards {
+            survey.confirmed(&self.client).await.context("nothing was changed; call `Shards::replace_node`")?;
+        }
         let known = cluster.members.get(&id);
         let address = args.address.clone().or_else(|| known.map(|member| member.address.clone()));
         // The member is gone if an earlier attempt was interrupted.
         let address = address.filter(|address| !address.is_empty()).or_else(|| self.config.nodes.get(&id).cloned());
         let address = address.with_context(|| format!("node {id} is no member: say where it is with --address"))?;
         let there = self.only_at(id, &address)?;
-        let removed = self.make_way(id, &address, &cluster, &there).await;
+        let removed = self.make_way(id, &address, &cluster, &there, shards.is_some()).await;
         there.close().await;
         let old = removed?;
         let name = old.map(|old| old.name.clone()).filter(|name| !name.is_empty());
         let learner = args.learner || old.is_some_and(Member::is_learner);
-        self.add(&AddArgs { id: args.id, address, name, learner, wait: args.wait }).await
+        let (role, index) =
+            self.add(&AddArgs { id: args.id, address: address.clone(), name, learner, wait: args.wait }).await?;
+        if let Some(survey) = &shards {
+            let there = self.only_at(id, &address)?;
+            let rebuilt = self.wait_for_copies(survey, id, &there, args.wait).await;
+            there.close().await;
+            rebuilt.with_context(|| format!("node {id} is a member again, but may lack copies"))?;
+        }
+        self.report(&[args.id], role, index)
     }
 
     /// Removes and returns the member of the `cluster` that has this id. Refuses if that is the node `there`.
@@ -74,6 +90,7 @@ impl Operator<'_> {
         address: &str,
         cluster: &'m NodeStatus,
         there: &Client,
+        has_shards: bool,
     ) -> Result<Option<&'m Member>> {
         let found = status_after_contact(id, there).await.with_context(|| {
             format!("node {id} does not answer at {address}: start it first; if it has an old data directory, move that aside")
@@ -94,6 +111,10 @@ impl Operator<'_> {
             found.last_index == 0,
             "node {id} has a log: if that is to go, stop the node, move its data directory aside, and start it again"
         );
+        if has_shards && old.address != address {
+            // The leader removes a node with copies only if it finds the successor at the member's address.
+            self.change(update(id, MemberInfo { address: address.to_owned(), ..old.info() })).await?;
+        }
         self.change(removal(id)).await?;
         let end = Instant::now() + RESTART;
         while !there.status(id).await.is_ok_and(|found| found.identity != 0) {

@@ -20,7 +20,7 @@ pub(super) fn folder_in_etcd_mode(data_dir: &Path) -> Option<PathBuf> {
 
 /// Fails unless a node with these settings could bootstrap a cluster.
 pub(super) fn check(config: &NodeConfig) -> Result<()> {
-    refuse_replica(config, "its own program calls `ReplicaBuilder::start`")?;
+    refuse_replica(config, "its own program calls `ReplicaBuilder::start` or `ShardsBuilder::start`")?;
     refuse_etcd_data(config)?;
     ensure!(
         !config.initial_members.is_empty(),

@@ -1,11 +1,11 @@
 //! `raft-node status --can-stop`: whether the cluster goes on without one node. No I/O.
 
-use anyhow::{Context as _, Result, ensure};
+use anyhow::{Context as _, Result, anyhow, ensure};
 use raft_core::NodeId;
 use raft_node::client::protocol::NodeStatus;
 use raft_node_runtime::server::Service;
 
-use super::Answers;
+use crate::cli::shards::Answers;
 
 /// A voter that lacks more entries would hold up writes until it has them. Under load it always lacks some.
 const BEHIND: u64 = 10_000;
@@ -13,10 +13,24 @@ const BEHIND: u64 = 10_000;
 /// Returns why the cluster goes on without node `id`, or fails with why it may not.
 pub(super) fn judge(id: NodeId, leader: &NodeStatus, answers: &Answers) -> Result<String> {
     ensure!(leader.members.contains_key(&id), "node {id} is no member: `raft-node member list` shows the members");
-    let is_settled = leader.membership_index <= leader.commit_index
-        && leader.members.values().all(|member| member.is_voter() || member.is_learner());
-    ensure!(is_settled, "do not stop node {id} yet: a change of the members is under way");
+    ensure!(is_settled(leader), "do not stop node {id} yet: a change of the members is under way");
+    let count = count_without(id, leader, answers).map_err(|why| anyhow!("do not stop node {id}: {why}"))?;
+    Ok(format!("node {id} can be stopped: {count}"))
+}
 
+/// Of the nodes that believe that they lead, the one with the highest term.
+pub(super) fn leader(answers: &Answers) -> Option<&NodeStatus> {
+    answers.values().flatten().filter(|status| status.is_leader()).max_by_key(|status| status.term)
+}
+
+/// Whether no change of the members is under way.
+pub(super) fn is_settled(leader: &NodeStatus) -> bool {
+    leader.membership_index <= leader.commit_index
+        && leader.members.values().all(|member| member.is_voter() || member.is_learner())
+}
+
+/// Says how many voters would serve without node `id`. Fails if those are no quorum, with a line for each that would not.
+pub(super) fn count_without(id: NodeId, leader: &NodeStatus, answers: &Answers) -> Result<String> {
     let voters: Vec<_> = leader.members.iter().filter(|(_, member)| member.is_voter()).map(|(id, _)| *id).collect();
     let mut serving = 0;
     let mut reasons = Vec::new();
@@ -28,13 +42,13 @@ pub(super) fn judge(id: NodeId, leader: &NodeStatus, answers: &Answers) -> Resul
     }
     let needed = voters.len() / 2 + 1;
     let count = format!("{serving} of {} voters would serve, and writes need {needed}", voters.len());
-    reasons.insert(0, format!("do not stop node {id}: {count}"));
+    reasons.insert(0, count.clone());
     ensure!(serving >= needed, reasons.join("\n"));
-    Ok(format!("node {id} can be stopped: {count}"))
+    Ok(count)
 }
 
 /// Fails unless a majority can count on this voter now.
-fn check_voter(id: NodeId, leader: &NodeStatus, answers: &Answers) -> Result<()> {
+pub(super) fn check_voter(id: NodeId, leader: &NodeStatus, answers: &Answers) -> Result<()> {
     let status = answers.get(&id).and_then(|answer| answer.as_ref().ok()).context("does not answer")?;
     // A lack of space that all share gets no worse without one node, and a higher quota takes a restart of each.
     let is_shared = [status, leader].iter().all(|node| node.metrics.contains_key(Service::SHARED_PROBLEM));
