@@ -123,6 +123,7 @@ fn shards_imports_point_one_way() {
         "host",
         "overview",
         "condition",
+        "outdated",
         "route",
         "follow",
         "shard",

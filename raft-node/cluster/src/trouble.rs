@@ -60,6 +60,11 @@ pub enum Trouble {
         /// The copies that the map asks for.
         wanted: usize,
     },
+    /// The shard waits for a new copy, whose node runs a program that lacks the version or the agreed time that it requires.
+    OlderProgram {
+        /// The node that is to get the copy.
+        node: NodeId,
+    },
     /// The shard's voters are not those that the map asks for. That has lasted long, or a new voter is out of touch.
     StuckMove {
         /// The nodes that the map asks for.
@@ -74,7 +79,7 @@ pub enum Trouble {
 impl Trouble {
     /// All values of [`kind`](Self::kind), the worst first.
     #[doc(hidden)]
-    pub const KINDS: [&str; 10] = [
+    pub const KINDS: [&str; 11] = [
         "no_copies",
         "no_majority",
         "no_map",
@@ -82,6 +87,7 @@ impl Trouble {
         "failed",
         "damaged_snapshot",
         "too_few_copies",
+        "older_program",
         "stuck_move",
         "unlisted",
         "set_aside",
@@ -98,9 +104,10 @@ impl Trouble {
             Trouble::Failed(_) => 4,
             Trouble::DamagedSnapshot(_) => 5,
             Trouble::TooFewCopies { .. } => 6,
-            Trouble::StuckMove { .. } => 7,
-            Trouble::Unlisted => 8,
-            Trouble::SetAside => 9,
+            Trouble::OlderProgram { .. } => 7,
+            Trouble::StuckMove { .. } => 8,
+            Trouble::Unlisted => 9,
+            Trouble::SetAside => 10,
         }
     }
 
@@ -119,7 +126,11 @@ impl Trouble {
     pub fn is_local(&self) -> bool {
         !matches!(
             self,
-            Trouble::NoCopies | Trouble::NoMajority { .. } | Trouble::TooFewCopies { .. } | Trouble::StuckMove { .. }
+            Trouble::NoCopies
+                | Trouble::NoMajority { .. }
+                | Trouble::TooFewCopies { .. }
+                | Trouble::OlderProgram { .. }
+                | Trouble::StuckMove { .. }
         )
     }
 
@@ -147,6 +158,7 @@ impl Trouble {
                 "Start the nodes that are down, and see the troubles that the others list. For a lost node, call \
                  `Shards::replace_node`."
             }
+            Trouble::OlderProgram { .. } => "Upgrade that node's program, or call `Shards::drain` for that node.",
             Trouble::StuckMove { .. } => {
                 "Check that these nodes run and have free space, or choose another with `Shards::move_copy`."
             }
@@ -172,6 +184,7 @@ impl fmt::Display for Trouble {
             Trouble::Failed(why) => write!(f, "has stopped at this node: {why}"),
             Trouble::DamagedSnapshot(why) => write!(f, "has a damaged snapshot at this node: {why}"),
             Trouble::TooFewCopies { running, wanted } => write!(f, "has only {running} of its {wanted} copies"),
+            Trouble::OlderProgram { node } => write!(f, "cannot move to node {node}, whose program is too old for it"),
             Trouble::StuckMove { wanted } => write!(f, "does not finish its move to the nodes {}", list(wanted)),
             Trouble::Unlisted => f.write_str("is unknown to the map, but this node has a copy"),
             Trouble::SetAside => f.write_str("has a copy at this node from before its recovery"),

@@ -40,6 +40,7 @@ mod host;
 mod overview;
 
 mod condition;
+mod outdated;
 mod route;
 
 mod follow;

@@ -29,7 +29,7 @@ impl<A: Replicated> Shards<A> {
     /// [`ReplicaError::Refused`] if `from` has no copy, or `to` has one or is drained; or if another move overtakes this one.
     pub async fn move_copy(&self, shard: ShardId, from: NodeId, to: NodeId) -> Result<(), ReplicaError> {
         self.host.submit(Command::Move { shard, from, to }).await?;
-        self.wait_for(|map| {
+        self.wait_for_moves(Some(shard), |map| {
             let entry = map.entry(shard)?;
             if entry.members.as_ref().is_some_and(|members| members.voters.contains(&to) && !members.contains(from)) {
                 return Ok(None);
@@ -49,7 +49,7 @@ impl<A: Replicated> Shards<A> {
     /// [`ReplicaError::Refused`] if the other nodes are too few for a shard's copies, or the node is undrained meanwhile.
     pub async fn drain(&self, node: NodeId) -> Result<(), ReplicaError> {
         self.host.submit(Command::Drain { node, is_draining: true }).await?;
-        self.wait_for(|map| match map.shard_on(node) {
+        self.wait_for_moves(None, |map| match map.shard_on(node) {
             Some(_) if !map.is_draining(node) => Err(ReplicaError::Refused(format!("node {node} was undrained"))),
             shard => Ok(shard.map(|shard| format!("node {node} still has a copy of shard {shard}"))),
         })
@@ -71,7 +71,7 @@ impl<A: Replicated> Shards<A> {
     /// See [`ReplicaError`]. A move to a node that is down waits until that node is back, or drained.
     pub async fn balance(&self) -> Result<(), ReplicaError> {
         let asked = self.host.submit(Command::Balance).await?.balances_asked;
-        self.wait_for(|map| {
+        self.wait_for_moves(None, |map| {
             let moving = map.shards.iter().find(|(_, entry)| placement::is_moving(map, entry));
             let why = |(shard, _)| format!("shard {shard} is still moving");
             Ok((map.balances_done < asked).then(|| moving.map_or_else(|| "the balance has not ended".to_owned(), why)))
@@ -106,6 +106,16 @@ impl<A: Replicated> Shards<A> {
         self.host.newest_map().await?;
         self.wait_for(|map| Ok(map.disk(node).map(|_| format!("node {node} is still in the map")))).await?;
         self.host.submit(Command::Forget { node }).await.map(drop)
+    }
+
+    /// Like [`wait_for`](Self::wait_for), for a call that depends on the move of a `shard`, or else on all moves.
+    pub(crate) async fn wait_for_moves(
+        &self,
+        shard: Option<ShardId>,
+        lacking: impl Fn(&Map) -> Result<Option<String>, ReplicaError>,
+    ) -> Result<(), ReplicaError> {
+        let Err(error) = self.wait_for(lacking).await else { return Ok(()) };
+        Err(self.host.explain_wait(shard, error).await)
     }
 
     /// Waits until `lacking` has nothing to say of the map.

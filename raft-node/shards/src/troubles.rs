@@ -17,6 +17,7 @@ use crate::copies::CopyState;
 use crate::follow::Follower;
 use crate::host::{Host, Known};
 use crate::map::{Map, ShardEntry};
+use crate::outdated::{self, Outdated};
 use crate::placement::is_moving;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -72,6 +73,7 @@ pub(crate) fn watch<A: Replicated>(host: Arc<Host<A>>, follower: &Arc<Follower<A
     condition::answer_queries(&host, defects.clone());
     let conditions = Arc::new(Mutex::default());
     host.spawn(ask_nodes(host.clone(), conditions.clone()));
+    let outdated = outdated::watch(host.clone());
     let published = findings.clone();
     host.clone().spawn(async move {
         let started = Instant::now();
@@ -82,7 +84,7 @@ pub(crate) fn watch<A: Replicated>(host: Arc<Host<A>>, follower: &Arc<Follower<A
                 let own = host.defects(&map);
                 defects.lock().clone_from(&own);
                 let nodes = Nodes::of(&host, own, &conditions.lock());
-                *published.lock() = check(&host, &map, &nodes, &mut leaderless, &mut moving);
+                *published.lock() = check(&host, &map, &nodes, &outdated.lock(), &mut leaderless, &mut moving);
             } else if started.elapsed() >= NO_MAP_AFTER {
                 *published.lock() = without_map(&host);
             }
@@ -161,6 +163,7 @@ fn check<A: Replicated>(
     host: &Host<A>,
     map: &Map,
     nodes: &Nodes,
+    outdated: &[Outdated],
     leaderless: &mut Lasting,
     moving: &mut Lasting,
 ) -> Findings {
@@ -169,6 +172,7 @@ fn check<A: Replicated>(
         let moving_for = if is_moving(map, entry) { Some(moving.note(*shard)) } else { None };
         found.troubles.extend(of_voters(map, *shard, entry, nodes, moving_for).map(|trouble| (*shard, trouble)));
     }
+    found.troubles.extend(outdated.iter().filter_map(|outdated| outdated.trouble(map)));
     for (group, state) in host.copies.all() {
         let Some((shard, _)) = ShardId::of(group) else { continue };
         let mut add = |trouble| found.troubles.push((shard, trouble));

@@ -54,6 +54,7 @@ mod secrets;
 mod sessions;
 mod setup;
 mod shards_commands;
+mod shards_versions;
 mod snapshots;
 mod space;
 mod synced_files;

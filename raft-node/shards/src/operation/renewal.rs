@@ -157,7 +157,7 @@ impl<A: Replicated> Shards<A> {
             let entries = shards().filter_map(|shard| Some((shard, map.shards.get(&shard)?)));
             entries.filter(|(_, entry)| entry.is_filling).map(|(shard, entry)| (shard, entry.generation)).collect()
         };
-        let filled = self.wait_for(|map| {
+        let filled = self.wait_for_moves(None, |map| {
             Ok(filling(map).get(left).map(|(shard, _)| format!("shard {shard} does not have all its copies yet")))
         });
         // The program may be too old for the state, say.

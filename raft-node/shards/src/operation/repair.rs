@@ -2,9 +2,8 @@
 
 use raft_core::NodeId;
 use raft_node_api::ShardId;
-use raft_node_api::protocol::{Member, NodeStatus};
 use raft_node_cluster::repair::Departure;
-use raft_node_cluster::status::fetch_group;
+use raft_node_cluster::status::{fetch_group, has_vote};
 use raft_node_replica::{ReplicaError, Replicated};
 use raft_node_runtime::GroupError;
 use tokio::time::{Instant, sleep};
@@ -84,10 +83,6 @@ impl<A: Replicated> Shards<A> {
     /// Asks the `node` itself, since the map may still report the vote of its former data directory.
     async fn wait_for_vote(&self, shard: ShardId, node: NodeId) -> Result<(), ReplicaError> {
         let forwarder = &self.host.groups.home_router().forwarder;
-        let votes = |status: NodeStatus| {
-            let is_own = |member: &Member| member.is_voter() && member.identity == status.identity;
-            status.members.get(&node).is_some_and(is_own) && status.membership_index <= status.commit_index
-        };
         let mut news = self.host.known.subscribe();
         let mut end = Instant::now() + self.host.timeout();
         loop {
@@ -96,7 +91,7 @@ impl<A: Replicated> Shards<A> {
                 return Ok(());
             };
             let asked = fetch_group(forwarder, node, shard.group(entry.generation), Instant::now() + ANSWER_WITHIN);
-            if asked.await.is_ok_and(votes) {
+            if asked.await.is_ok_and(|status| has_vote(&status)) {
                 return Ok(());
             }
             sleep(PAUSE).await;
@@ -104,9 +99,9 @@ impl<A: Replicated> Shards<A> {
             if news.has_changed().unwrap_or(false) {
                 end = Instant::now() + self.host.timeout();
             } else if Instant::now() >= end {
-                return Err(ReplicaError::OutcomeUnknown(format!(
-                    "node {node} has no vote in shard {shard} yet; the nodes go on, repeat the call to wait"
-                )));
+                let why =
+                    format!("node {node} has no vote in shard {shard} yet; the nodes go on, repeat the call to wait");
+                return Err(self.host.explain_wait(Some(shard), ReplicaError::OutcomeUnknown(why)).await);
             }
         }
     }
