@@ -407,6 +407,9 @@ impl Group {
             // The core does not take these snapshots over: the entries came first, or there was an election.
             self.own.arrived.drain(..).for_each(|id| self.own.snapshots.ignored(id));
         }
+        if self.own.is_new_copy && self.driver.core().has_caught_up() && !self.driver.core().lost_entries() {
+            self.own.is_new_copy = false;
+        }
         self.own.snapshots.log.begins_after(self.driver.core().log_start().index);
         self.own.snapshots.has_applied(self.driver.core().applied_index());
         let task = self.own.snapshots.tidying();

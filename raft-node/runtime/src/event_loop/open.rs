@@ -234,9 +234,7 @@ pub(crate) fn open<M: StateMachine>(
     let digest = open_digest(tools, &log, home_log.as_ref(), state.last)?;
     let durable = machine.durable();
     tidy(directory.as_deref(), &log, machine.applied());
-    let ledger = Ledger::new(policy, log.log_start.index, machine.applied(), log.bytes)
-        .ahead_by(head_start(tools.id, life.group));
-    let log_size = LogSize::new(log.log_start.index, machine.applied(), log.last_index, log.bytes);
+    let (ledger, log_size) = measure(&log, machine.applied(), policy, head_start(tools.id, life.group));
     let recovered = log.into_recovered(founders, machine.applied(), restored);
     tracing::info!(group = %life.group.name(), start = %recovered.log_start, last = %recovered.last_index,
         applied = %recovered.applied, term = %recovered.hard_state.current_term, "recovered");
@@ -268,6 +266,7 @@ pub(crate) fn open<M: StateMachine>(
         marker: marker.clone(),
         digest: digest.clone(),
     };
+    let is_new_copy = pinned.is_empty() && core.last_index() == LogIndex::ZERO;
     let own = GroupState {
         life,
         applier: tools.pool.admit(life.group, Applier::new(start)),
@@ -279,6 +278,7 @@ pub(crate) fn open<M: StateMachine>(
         unsettled: Some(core.membership().0),
         look_at_members: Instant(0),
         campaign: None,
+        is_new_copy,
         lost_entries: Arc::default(),
         was_reverted: Arc::default(),
         pulse: Pulse::default(),
@@ -316,6 +316,13 @@ pub(crate) fn open<M: StateMachine>(
         over: false,
     };
     Ok(Opened { group, shelf, published, reservation, digest })
+}
+
+/// What counts the entries of a `log`: for the group's policy, and for the node's budget.
+fn measure(log: &RecoveredLog, applied: LogIndex, policy: SnapshotPolicy, head_start: f64) -> (Ledger, LogSize) {
+    let start = log.log_start.index;
+    let ledger = Ledger::new(policy, start, applied, log.bytes).ahead_by(head_start);
+    (ledger, LogSize::new(start, applied, log.last_index, log.bytes))
 }
 
 /// The node's metrics, with new ones for the snapshots in a group's `directory`.

@@ -6,7 +6,7 @@ use std::sync::mpsc;
 
 use raft_core::driver::{Ports, RequestError};
 use raft_core::{
-    Envelope, Event, Fetch, GroupId, Instant, LogId, LogIndex, SendSnapshot, SnapshotId, Term, Write, WriteSeq,
+    Anomaly, Envelope, Event, Fetch, GroupId, Instant, LogId, LogIndex, SendSnapshot, SnapshotId, Term, Write, WriteSeq,
 };
 use raft_net::Transport;
 
@@ -75,6 +75,9 @@ pub(crate) struct GroupState {
     pub(crate) look_at_members: Instant,
     /// The term of the last campaign since there was a leader.
     pub(crate) campaign: Option<Term>,
+    /// Whether the group was opened to join, with an empty log, and has not caught up since. What a leader misses in
+    /// such a copy was acknowledged by a former member with the same id.
+    pub(crate) is_new_copy: bool,
     /// Tells the handles whether the core has [lost entries](raft_core::Raft::lost_entries).
     pub(crate) lost_entries: Arc<AtomicBool>,
     /// Whether it has, at any time since the start.
@@ -211,6 +214,14 @@ impl<T: Transport> Ports for Desk<'_, T> {
             }
             Event::Truncated { from } => {
                 tracing::info!(group = %group.name(), %from, "uncommitted entries gave way to the leader's");
+            }
+            // For an election timeout after a removal, the leader goes on telling the member what it has acknowledged.
+            Event::Rejected { reason: Anomaly::CommitBeyondLog, .. }
+            | Event::EntriesLost { .. }
+            | Event::EntriesRegained { .. }
+                if self.own.is_new_copy =>
+            {
+                tracing::debug!(group = %group.name(), ?event, "concerns a former member with this id");
             }
             Event::Rejected { from, reason } => tracing::warn!(group = %group.name(), %from, ?reason, "input rejected"),
             Event::EntriesLost { leader, index } => {

@@ -19,6 +19,7 @@ mod same_results;
 mod scrub;
 mod small_disks;
 mod ways_out;
+mod wipes;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

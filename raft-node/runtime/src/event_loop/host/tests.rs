@@ -28,6 +28,8 @@ use crate::workers::pool::{Batch, Submit};
 use crate::workers::shutdown::Farewell;
 use crate::workers::writer::{Begin, Scribe};
 
+mod lost_entries;
+
 const GROUP: GroupId = GroupId(7);
 
 /// A state machine that reports the name of the thread on which it is dropped.
@@ -104,10 +106,13 @@ fn open_group(host: &mut Host<MemoryTransport>, machine: Leaving) -> Opened {
 }
 
 fn open_as(group: GroupId, host: &mut Host<MemoryTransport>, machine: Leaving) -> Opened {
+    open_to(Begin::Named(vec![NodeId(1), NodeId(2)]), group, host, machine)
+}
+
+fn open_to(begin: Begin, group: GroupId, host: &mut Host<MemoryTransport>, machine: Leaving) -> Opened {
     let (tools, reservation) = host.reserve(group).expect("it is not here yet");
     let mut config = defaults::config(NodeId(1), group);
     config.pre_vote = false;
-    let begin = Begin::Named(vec![NodeId(1), NodeId(2)]);
     let plan = Plan { config, begin, policy: SnapshotPolicy::default(), addresses: [].into(), home_log: None };
     open::open(&tools, reservation, machine, plan).expect("nothing is wrong with it")
 }
