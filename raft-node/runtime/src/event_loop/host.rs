@@ -604,7 +604,7 @@ impl<T: Transport> Host<T> {
             opened.discard();
             return Err(GroupError::ShuttingDown);
         }
-        let Opened { mut group, shelf, published, reservation, .. } = opened;
+        let Opened { mut group, shelf, published, reservation, founder_disks, .. } = opened;
         let id = reservation.keep().group;
         self.taken.remove(&id);
         let is_home = self.is_home(id);
@@ -625,6 +625,7 @@ impl<T: Transport> Host<T> {
         let own =
             LocalMember { id: core.config().id, identity: core.config().identity, remembers: !depends_on_others(core) };
         let membership = (core.membership_settled(), core.membership().1);
+        roster.expect_founders(id, founder_disks);
         roster.enter(id, own, membership, published, transport);
         // The log of the home group always decides who is let in: the node may have no other log to go by.
         if !is_home && core.membership_settled() == core.membership().0 {

@@ -110,6 +110,7 @@ pub(crate) struct Plan {
     pub(crate) policy: SnapshotPolicy,
     /// Addresses of founders, where the node's configuration has none.
     pub(crate) addresses: Addresses,
+    pub(crate) founder_disks: BTreeMap<NodeId, u64>,
     /// The log, for a home group in the built-in storage. That group keeps a digest, and has the founding id.
     pub(crate) home_log: Option<StoreReader>,
 }
@@ -122,6 +123,7 @@ pub(crate) struct Opened {
     pub(crate) published: watch::Sender<Addresses>,
     pub(crate) reservation: Reservation,
     pub(crate) digest: Option<Arc<DigestFile>>,
+    pub(crate) founder_disks: BTreeMap<NodeId, u64>,
 }
 
 impl Opened {
@@ -212,7 +214,7 @@ pub(crate) fn open<M: StateMachine>(
     mut machine: M,
     plan: Plan,
 ) -> Result<Opened, StartError> {
-    let Plan { mut config, begin, policy, mut addresses, home_log } = plan;
+    let Plan { mut config, begin, policy, mut addresses, founder_disks, home_log } = plan;
     let life = reservation.life;
     check_room(&config, tools.room)?;
     // Checks the settings before `find` stores the founders: the next attempt may name others.
@@ -315,7 +317,7 @@ pub(crate) fn open<M: StateMachine>(
         active: false,
         over: false,
     };
-    Ok(Opened { group, shelf, published, reservation, digest })
+    Ok(Opened { group, shelf, published, reservation, digest, founder_disks })
 }
 
 /// What counts the entries of a `log`: for the group's policy, and for the node's budget.

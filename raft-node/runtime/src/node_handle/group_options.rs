@@ -28,6 +28,7 @@ type Tune = Box<dyn FnOnce(&mut Config) + Send>;
 pub struct GroupOptions {
     founders: Option<Vec<NodeId>>,
     addresses: BTreeMap<NodeId, String>,
+    founder_disks: BTreeMap<NodeId, u64>,
     join: bool,
     quiesce: bool,
     snapshots: SnapshotPolicy,
@@ -39,6 +40,7 @@ impl Default for GroupOptions {
         GroupOptions {
             founders: None,
             addresses: BTreeMap::new(),
+            founder_disks: BTreeMap::new(),
             join: false,
             quiesce: true,
             snapshots: SnapshotPolicy::default(),
@@ -70,6 +72,17 @@ impl GroupOptions {
     /// later than this node. Give them whenever the group is opened.
     pub fn addresses(mut self, addresses: impl IntoIterator<Item = (NodeId, String)>) -> Self {
         self.addresses.extend(addresses);
+        self
+    }
+
+    /// Names the [data directories](crate::Node::disk_id) that the group's founders had when it began. Give them whenever the
+    /// group is opened.
+    ///
+    /// Otherwise the node takes the first directory that it meets under a founder's id for the founder's, until the log has
+    /// the right one. It keeps one such record for each id, and so cannot tell a replaced node from its predecessor while it
+    /// has a group of each.
+    pub fn founder_disks(mut self, disks: impl IntoIterator<Item = (NodeId, u64)>) -> Self {
+        self.founder_disks.extend(disks);
         self
     }
 
@@ -147,7 +160,14 @@ impl GroupOptions {
             Some(founders) => Begin::Named(in_order(founders)),
             None => Begin::Configured(in_order(configured)),
         };
-        Plan { config, begin, policy: self.snapshots, addresses: self.addresses, home_log: None }
+        Plan {
+            config,
+            begin,
+            policy: self.snapshots,
+            addresses: self.addresses,
+            founder_disks: self.founder_disks,
+            home_log: None,
+        }
     }
 }
 

@@ -27,7 +27,8 @@ const GREETS_AGAIN_WITHIN: Duration = Duration::from_mins(10);
 /// founder's id, and admits no other.
 ///
 /// A connection serves all groups, so a peer must have the right identity in every group that is open here. A node that
-/// has lost its disk is admitted again once it has been removed from all groups that it shares with this one.
+/// has lost its disk is admitted again once it has been removed from all groups that it shares with this one, or once the
+/// home group has its new identity. A group without a quorum can remove nobody, and must not keep it out of the others.
 ///
 /// It may also have been removed and added again while this node was away, so that the log here still has its former
 /// identity. It then names its groups, each with the log index of a newer membership, and is admitted as a *newcomer*.
@@ -77,6 +78,10 @@ struct State {
     /// founder's as long as the log does not have its real one.
     named: BTreeMap<NodeId, BTreeMap<u64, usize>>,
     groups: HashMap<GroupId, Known>,
+    /// Whether the first group is a home group, which has every node as a member.
+    has_home: bool,
+    /// The identities of founders that the program has named for open groups. They need no record.
+    founder_disks: HashMap<GroupId, BTreeMap<NodeId, u64>>,
     /// Members of the groups that are on the disk but not open. Their recorded data directories are kept.
     dormant: BTreeMap<GroupId, Vec<NodeId>>,
     /// What the peer that was last admitted under each id has said of itself.
@@ -154,6 +159,15 @@ impl Doorkeeper {
         self.lock().advice = advice;
     }
 
+    pub(crate) fn note_home_group(&self) {
+        self.lock().has_home = true;
+    }
+
+    /// Notes the identities of the founders of a group that is being opened, before it is [followed](Self::follow).
+    pub(crate) fn expect_founders(&self, group: GroupId, disks: BTreeMap<NodeId, u64>) {
+        self.lock().founder_disks.insert(group, disks);
+    }
+
     /// Has this `writer` write the records. To be called before a group is opened or a peer is checked.
     pub(crate) fn write_with(&self, writer: &Arc<mpsc::Sender<Order>>) {
         if let Some(records) = &mut self.lock().records {
@@ -210,9 +224,12 @@ impl Doorkeeper {
     /// Takes in the newest membership of an open group, or of one that is being opened, and the log index up to which
     /// it is settled. Returns the peers that were admitted before and must now be cut off.
     pub(crate) fn follow(&self, group: GroupId, (at, membership): (LogIndex, &Membership)) -> Vec<NodeId> {
-        let members: Vec<_> =
-            membership.members().into_iter().map(|id| (id, member::identity(membership, id))).collect();
         let mut state = self.lock();
+        let identity = |id: NodeId| match member::identity(membership, id) {
+            0 => state.founder_disks.get(&group).and_then(|disks| disks.get(&id).copied()).unwrap_or(0),
+            identity => identity,
+        };
+        let members: Vec<_> = membership.members().into_iter().map(|id| (id, identity(id))).collect();
         let mut in_doubt: Vec<NodeId> = members.iter().map(|(id, _)| *id).filter(|id| state.is_unused(*id)).collect();
         let has_joined = state.own.is_some_and(|(own, identity)| membership.identity(own) == identity);
         let before = state.groups.insert(group, Known { at, members: members.clone(), has_joined });
@@ -356,6 +373,7 @@ impl Doorkeeper {
     pub(crate) fn leave(&self, group: GroupId) {
         let mut state = self.lock();
         let Known { members, .. } = state.groups.remove(&group).unwrap_or_default();
+        state.founder_disks.remove(&group);
         state.dormant.insert(group, members.iter().map(|(id, _)| *id).collect());
         state.forget_naming(&members);
     }
@@ -385,7 +403,10 @@ impl Doorkeeper {
         if named.into_iter().rev().all(|identity| self.is(state, peer, identity, incarnation.data_dir)) {
             return Ok(true);
         }
-        if incarnation.belongs_to.iter().any(|(group, at)| state.is_behind(*group, *at)) {
+        let member = (peer, identity_of(incarnation.data_dir));
+        let home = state.groups.get(&GroupId::FIRST).filter(|_| state.has_home);
+        let is_at_home = home.is_some_and(|home| home.members.contains(&member));
+        if is_at_home || incarnation.belongs_to.iter().any(|(group, at)| state.is_behind(*group, *at)) {
             return Ok(false);
         }
         Err(Unwelcome::Another(format!(

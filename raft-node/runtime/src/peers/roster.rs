@@ -108,6 +108,12 @@ impl Roster {
     /// old address, and must not take the link to that node from all groups.
     pub(crate) fn prefer_home(&mut self) {
         self.has_home = true;
+        self.doorkeeper.note_home_group();
+    }
+
+    /// See [`Doorkeeper::expect_founders`].
+    pub(crate) fn expect_founders(&self, group: GroupId, disks: BTreeMap<NodeId, u64>) {
+        self.doorkeeper.expect_founders(group, disks);
     }
 
     /// Has the senders of messages judged by their data directories. For a transport of the user's, before a group is

@@ -307,6 +307,8 @@ impl<A: Replicated> Keeper<A> {
     async fn open(&mut self, map: &Map, generation: u32, options: GroupOptions) -> Result<(), GroupError> {
         let Host { groups, copies, open, .. } = &*self.host;
         let priority = self.priority(map);
+        let entry = map.shards.get(&self.shard).filter(|entry| entry.generation == generation);
+        let options = options.founder_disks(entry.map_or_default(|entry| entry.founders.clone()));
         let options = options.tune(move |config| config.priority = priority);
         copies.begin(self.shard, generation);
         let opened = groups.open(self.shard.group(generation), options, open(self.shard)).await;

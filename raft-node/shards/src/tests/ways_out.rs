@@ -3,6 +3,7 @@
 use std::sync::mpsc;
 
 use parking_lot::Mutex;
+use raft_node_replica::Replica;
 
 use super::*;
 use crate::Trouble;
@@ -234,6 +235,29 @@ async fn a_shard_that_has_never_had_a_leader_is_placed_anew() {
     for shard in [created, recovered] {
         assert_eq!(first.shard(shard).submit(1).await, Ok(1));
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_shard_without_a_majority_does_not_keep_a_replaced_node_from_the_other_shards() {
+    let mut cluster = start(3).await;
+    let (sound, stuck) = (ShardId(1), SHARD);
+    let (holders, others) = create(&node(&cluster, NodeId(1)), stuck, 2).await;
+    let (left, lost) = (node(&cluster, holders[0]), holders[1]);
+    left.create(sound, 3).await.unwrap();
+    for shard in [sound, stuck] {
+        assert_eq!(left.shard(shard).submit(1).await, Ok(1));
+    }
+    let successor = cluster.wipe(lost).await.unwrap();
+    let has_rejoined = |copy: Replica<Counter>| copy.raft().watch().borrow().identity != 0;
+    until(async || successor.local(sound).is_some_and(has_rejoined)).await;
+
+    // Now the two nodes need each other: in the sound shard, in a new one, and in the home group.
+    cluster.crash(others[0]).await.unwrap();
+    assert_eq!(successor.shard(sound).submit(1).await, Ok(2));
+    left.create(ShardId(2), 2).await.unwrap();
+    assert_eq!(successor.shard(ShardId(2)).submit(1).await, Ok(1));
+    left.recover(stuck, 2).await.unwrap();
+    assert_eq!(successor.shard(stuck).submit(1).await, Ok(2));
 }
 
 #[derive(Default, Serialize, Deserialize)]

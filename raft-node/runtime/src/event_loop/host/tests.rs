@@ -113,7 +113,14 @@ fn open_to(begin: Begin, group: GroupId, host: &mut Host<MemoryTransport>, machi
     let (tools, reservation) = host.reserve(group).expect("it is not here yet");
     let mut config = defaults::config(NodeId(1), group);
     config.pre_vote = false;
-    let plan = Plan { config, begin, policy: SnapshotPolicy::default(), addresses: [].into(), home_log: None };
+    let plan = Plan {
+        config,
+        begin,
+        policy: SnapshotPolicy::default(),
+        addresses: [].into(),
+        founder_disks: [].into(),
+        home_log: None,
+    };
     open::open(&tools, reservation, machine, plan).expect("nothing is wrong with it")
 }
 

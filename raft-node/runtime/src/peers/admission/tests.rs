@@ -33,6 +33,36 @@ fn of_who_joined_the_log_says_which_one_is_meant() {
     assert_eq!((check.0)(NodeId(1), &own(8)), Ok(()));
 }
 
+#[test]
+fn a_successor_that_the_home_group_has_is_admitted_and_ignored_where_its_predecessor_is_a_member() {
+    let (former, successor, stuck) = (1 << 70 | 6, 1 << 70 | 8, GroupId(77));
+    let with = |data_dir| of(&[1, 2]).with_identity(NodeId(2), identity_of(data_dir));
+    let mut doorkeeper = Doorkeeper::default();
+    let check = doorkeeper.check();
+    doorkeeper.note_home_group();
+    doorkeeper.follow(stuck, (LogIndex(1), &with(former)));
+    doorkeeper.follow(GroupId::FIRST, (LogIndex(9), &with(successor)));
+    assert!((check.0)(NodeId(2), &own(former)).is_err());
+    assert_eq!((check.0)(NodeId(2), &own(successor)), Ok(()));
+    assert!(doorkeeper.counts(GroupId::FIRST, &vote(), successor));
+    assert!(!doorkeeper.counts(stuck, &vote(), successor));
+    assert!(!doorkeeper.may_ask(stuck, (NodeId(2), successor)));
+}
+
+#[test]
+fn a_founder_whose_disk_the_program_names_counts_despite_the_record_of_its_predecessor() {
+    let mut bench = Bench::new();
+    let (mut doorkeeper, check) = bench.start(&[]);
+    doorkeeper.follow(G[2], (LogIndex(1), &of(&[1, 2])));
+    assert!((check.0)(NodeId(2), &own(5)).is_ok());
+    // A closed group keeps the record.
+    doorkeeper.leave(G[2]);
+    doorkeeper.expect_founders(G[3], [(NodeId(2), identity_of(7))].into());
+    assert_eq!(doorkeeper.follow(G[3], (LogIndex(1), &of(&[1, 2]))), [NodeId(2)]);
+    assert!((check.0)(NodeId(2), &own(5)).is_err() && (check.0)(NodeId(2), &own(7)).is_ok());
+    assert!(doorkeeper.counts(G[3], &vote(), 7) && !doorkeeper.counts(G[3], &vote(), 5));
+}
+
 struct Bench {
     storage: Option<RocksStorage>,
     dir: tempfile::TempDir,
