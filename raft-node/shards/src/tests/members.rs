@@ -4,9 +4,23 @@ use std::assert_matches;
 
 use raft_node_api::joining::{promotion, removal};
 use raft_node_api::protocol::MemberChange;
-use raft_node_client::Error;
+use raft_node_client::{Client, Error};
 
 use super::*;
+
+/// Repeats a change until a leader has decided about it. A client may first ask a node that has crashed.
+async fn decide(client: &Client, change: MemberChange) -> Result<u64, Error> {
+    let mut outcome = Ok(0);
+    until(async || {
+        outcome = client.change_membership(change.clone()).await;
+        !matches!(
+            outcome,
+            Err(Error::OutcomeUnknown { .. } | Error::Timeout { .. } | Error::ChangeRefused { later: true, .. })
+        )
+    })
+    .await;
+    outcome
+}
 
 async fn start_open_to_all(nodes: u64) -> Cluster {
     start_with(nodes, |_| builder().serve_clients(|_, _, _| true)).await
@@ -23,7 +37,7 @@ async fn neither_a_client_nor_a_local_copy_changes_the_members_of_a_shard() {
 
     let client = cluster.remote("web").await.unwrap().client();
     for group in [SHARD.group(1), SHARD.any_generation()] {
-        assert_matches!(client.group(group).change_membership(removal(holders[2])).await, Err(Error::BadRequest(_)));
+        assert_matches!(decide(&client.group(group), removal(holders[2])).await, Err(Error::BadRequest(_)));
     }
     let (new, address) = (others[0], holder.host.address(others[0]).unwrap());
     for outcome in [
@@ -46,7 +60,7 @@ async fn a_client_removes_or_demotes_only_nodes_without_copies() {
     let client = cluster.remote("admin").await.unwrap().client();
     assert_eq!(client.has_shards(NodeId(1)).await, Ok(true));
     let is_refused = async |change| {
-        let outcome = client.change_membership(change).await;
+        let outcome = decide(&client, change).await;
         assert_matches!(outcome, Err(Error::BadRequest(why)) if why.contains("`Shards::remove_node`"));
     };
     let holder = holders[1];
