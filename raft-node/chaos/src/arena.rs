@@ -364,7 +364,8 @@ impl Notes {
         self.figures.append(&mut other.figures);
     }
 
-    fn skip(&mut self, journal: &Journal, kind: &str, why: &str) {
+    /// Notes a kind of fault that is not possible on this machine.
+    pub(crate) fn skip(&mut self, journal: &Journal, kind: &str, why: &str) {
         journal.say(&format!("skipped in this run: {kind} ({why})"));
         self.skipped.insert(kind.to_owned(), why.to_owned());
     }

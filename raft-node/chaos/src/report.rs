@@ -117,7 +117,10 @@ impl Report {
         let mut least: Vec<(&str, u64, u64)> = match self.aim {
             Aim::Measurement | Aim::PowerCuts | Aim::Operator => vec![],
             Aim::Members => vec![("removals", deeds(&[REMOVED]), 2), ("new members", deeds(&[ADDED]), 2)],
-            Aim::Shards => shards::REQUIRED.map(|kind| (kind, faults(&[kind]) + deeds(&[kind]), 1)).into(),
+            Aim::Shards => {
+                let possible = shards::REQUIRED.into_iter().filter(|kind| !self.skipped.contains_key(*kind));
+                possible.map(|kind| (kind, faults(&[kind]) + deeds(&[kind]), 1)).collect()
+            }
             Aim::Cycles(count) => vec![("kills", faults(&["kill -9"]), count), ("increments", self.increments, 1)],
             Aim::Schedule(length) => {
                 // All minimums are for two minutes, and grow with the length.
@@ -335,6 +338,8 @@ mod tests {
         assert!(!Report { operations: Outcomes::default(), ..without("nothing") }.is_good());
         for kind in shards::REQUIRED {
             assert!(!without(kind).is_good(), "{kind}");
+            let skipped = [(kind.to_owned(), "not root".to_owned())].into();
+            assert!(Report { skipped, ..without(kind) }.is_good(), "{kind}");
         }
     }
 

@@ -51,7 +51,7 @@ pub(crate) enum Scenario {
     Operator,
     /// Only TCP passes between the nodes, and its connections are cut or hang
     Tcp,
-    /// Five nodes with 30 shards move copies, and are drained, killed, wiped and cut off
+    /// Five nodes with 30 shards move copies and lose them, and an operator applies the remedies that the nodes name
     Shards,
 }
 

@@ -1,7 +1,6 @@
 //! A client of the shards. It gives each command a counter of its own, which tells how often the command was applied.
 
 use std::collections::BTreeSet;
-use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -10,9 +9,9 @@ use raft_core::sim::schedule::Dice;
 use raft_node::{Remote, ShardId};
 use tokio::time::sleep;
 
-use super::orders::{Order, Unmet, give, shard_of};
+use super::nodes::NODES;
+use super::orders::{Order, OrderPorts, shard_of};
 use crate::api::Failure;
-use crate::arena::RECOVERY_WITHIN;
 use crate::disk_app::{Calls, Command, Reply, Request};
 use crate::history::Ledger;
 
@@ -30,10 +29,12 @@ pub(super) struct Commands {
     pub(super) served: BTreeSet<ShardId>,
 }
 
+pub(super) type StoreRemote = Remote<Command, Reply, String, Reply>;
+
 pub(super) enum Way {
-    Remote(Remote<Command, Reply, String, Reply>),
-    /// A random one of these nodes makes each call its own, through its copy if it has one.
-    Nodes(Vec<SocketAddr>, Dice),
+    Remote(StoreRemote),
+    /// A random node makes each call its own, through its copy if it has one.
+    Nodes(Arc<OrderPorts>, Dice),
 }
 
 pub(crate) struct Connection {
@@ -59,7 +60,7 @@ impl Connection {
         let command = Command::Counted { counter: counter.clone(), command: Box::new(command) };
         let reply = match &mut self.way {
             Way::Remote(remote) => remote.shard(shard).submit(command).await.unwrap_or_else(Reply::of_error),
-            Way::Nodes(nodes, dice) => ask(nodes[dice.pick(nodes.len())], &Order::Submit(shard.0, command)).await,
+            Way::Nodes(ports, dice) => ports.call(dice.between(1, NODES), &Order::Submit(shard.0, command)).await,
         };
         let outcome = reply.into_result();
         let mut commands = self.commands.lock();
@@ -78,7 +79,7 @@ impl Connection {
         let shard = shard_of(&key);
         let reply = match &mut self.way {
             Way::Remote(remote) => remote.shard(shard).query(key).await.unwrap_or_else(Reply::of_error),
-            Way::Nodes(nodes, dice) => ask(nodes[dice.pick(nodes.len())], &Order::Query(shard.0, key)).await,
+            Way::Nodes(ports, dice) => ports.call(dice.between(1, NODES), &Order::Query(shard.0, key)).await,
         };
         reply.into_result()
     }
@@ -96,12 +97,4 @@ impl Calls for Connection {
         }
         outcome
     }
-}
-
-async fn ask(node: SocketAddr, order: &Order) -> Reply {
-    give(node, order, RECOVERY_WITHIN).await.unwrap_or_else(|unmet| match unmet {
-        Unmet::Unsent => Reply::NotDone,
-        Unmet::ForNow(_) => Reply::InDoubt,
-        Unmet::ForGood(why) => Reply::Failed(why),
-    })
 }

@@ -1,11 +1,20 @@
-//! The scenario `shards`: five nodes with 30 shards move copies under load, and are drained, killed, wiped and cut off.
+//! The scenario `shards`: five nodes with 30 shards are under load while copies move, nodes and links fail, majorities are
+//! lost and small disks are overwritten. After each [round](rounds) an [operator] applies the remedies that the nodes name.
 //!
 //! The nodes are further processes of this program, and each shard is a [store](crate::disk_app) on their disks.
 
 mod client;
+mod extras;
+mod flood;
+mod links;
+mod losses;
+mod moves;
 mod node;
 mod nodes;
+mod operator;
 mod orders;
+mod placement;
+mod remedies;
 mod rounds;
 
 use std::cell::RefCell;
@@ -26,6 +35,7 @@ pub(crate) use self::node::serve;
 use self::nodes::{IDS, NODES, Nodes};
 use self::orders::{COPIES, Order, SHARDS};
 pub(crate) use self::rounds::REQUIRED;
+use self::rounds::Stage;
 use crate::api::Api;
 use crate::arena::{Notes, save_evidence};
 use crate::clients::{self, LEDGER, Load, Shape, TALLY, Told, nanos};
@@ -49,23 +59,29 @@ pub(crate) struct Options {
 
 pub(crate) async fn run(dir: &Path, options: Options, journal: Journal) -> Result<Report> {
     let Options { seed, length, .. } = options;
-    let nodes = Nodes::prepare(dir, &options)?;
+    let notes = RefCell::<Notes>::default();
+    let mut nodes = Nodes::prepare(dir, &options)?;
+    if let Err(error) = nodes.mount_disks() {
+        notes.borrow_mut().skip(&journal, flood::OVERWRITTEN, &format!("{error:#}"));
+    }
     IDS.into_iter().try_for_each(|id| nodes.start(id))?;
-    let creations = (0..SHARDS).map(|shard| nodes.insist::<()>(1, Order::Create(shard)));
+    let creations = (0..SHARDS).map(|shard| nodes.insist::<()>(1, Order::Create { shard, copies: COPIES }));
     try_join_all(creations).await.context("the cluster does not come up")?;
     let commands = Arc::default();
     let load = start_load(&nodes, &commands, journal.origin(), seed).await?;
 
-    let notes = RefCell::<Notes>::default();
     let mut report = Report { seed, nodes: NODES, aim: Aim::Shards, ..Report::default() };
     let begin = Instant::now();
-    let played = rounds::play(&nodes, &journal, &notes, seed, length).await;
+    let played = rounds::play(Stage { nodes: &nodes, journal: &journal, notes: &notes, dir }, seed, length).await;
     report.endured_s = begin.elapsed().as_secs_f64();
     let (gap, gap_began) = load.longest_gap();
     report.longest_without_a_write_ms = gap.as_millis() as u64;
     report.longest_began_s = gap_began.as_secs_f64();
     report.without_service_s = without_service(&load.samples()).as_secs_f64();
-    journal.say("the rounds are over");
+    match &played {
+        Ok(()) => journal.say("the rounds are over"),
+        Err(error) => journal.say(&format!("broken off: {error:#}")),
+    }
     let mut told = load.finish().await;
     let commands = std::mem::take(&mut *commands.lock());
 
@@ -86,12 +102,15 @@ pub(crate) async fn run(dir: &Path, options: Options, journal: Journal) -> Resul
     report.violations.extend(idle.map(|shard| format!("shard {shard} has acknowledged no command")));
     let findings = told.history.check();
     save_evidence(dir, None, &told.history, &findings)?;
+    nodes.save_disks()?;
     let notes = notes.take();
     Ok(Report {
         seconds: journal.origin().elapsed().as_secs_f64(),
         operations: told.outcomes,
         faults: notes.faults,
         deeds: notes.deeds,
+        skipped: notes.skipped,
+        figures: notes.figures,
         packets: nodes.network.totals(),
         linearizable: findings.violations.is_empty(),
         keys_explained: findings.explained,
@@ -106,9 +125,9 @@ async fn start_load(nodes: &Nodes<'_>, commands: &Arc<Mutex<Commands>>, origin: 
     let shape = Shape { clients: 0, slots: SHARDS as usize, think, value_bytes: 1 << 10, ..Shape::default() };
     let mut ways = Vec::new();
     for number in 0..CLIENTS_OF_A_KIND {
-        ways.push(nodes.remote(shape.patience).await?);
-        ways.push(nodes.remote(shape.timeout).await?);
-        ways.push(Way::Nodes(nodes.orders.values().copied().collect(), Dice::new(seed, 200 + number)));
+        ways.push(Way::Remote(nodes.remote(shape.patience).await?));
+        ways.push(Way::Remote(nodes.remote(shape.timeout).await?));
+        ways.push(Way::Nodes(nodes.orders.clone(), Dice::new(seed, 200 + number)));
     }
     let mut load = Load::start(None, &[], origin, seed, shape)?;
     for (number, way) in (0..).zip(ways) {
@@ -120,7 +139,7 @@ async fn start_load(nodes: &Nodes<'_>, commands: &Arc<Mutex<Commands>>, origin: 
 /// Verifies each shard, and adds what each copy has to the history. Returns the writes that a copy has lost, and the
 /// commands that it has applied too often.
 async fn compare(nodes: &Nodes<'_>, commands: &Commands, told: &mut Told, origin: Instant) -> Result<Vec<String>> {
-    let map = nodes.settle().await?;
+    let map = placement::settle(nodes).await?;
     // Some of these nodes have a copy of the shard, and some have none.
     try_join_all((0..SHARDS).zip(IDS.cycle()).map(|(shard, id)| nodes.insist::<()>(id, Order::Verify(shard)))).await?;
     let mut problems = Vec::new();

@@ -1,16 +1,17 @@
 //! The process of one node.
 
+use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail};
 use raft_core::NodeId;
-use raft_node::{Call, OnDisk, Placement, ReplicaError, ShardId, Shards, VerifyError};
+use raft_node::{Call, OnDisk, Placement, ReplicaError, ShardId, Shards, Trouble, VerifyError};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use tokio::net::TcpListener;
 
-use super::orders::{COPIES, Holdings, Map, Order, Unmet};
+use super::orders::{COPIES, Finding, Holdings, Map, Order, TroubleKind, Unmet};
 use crate::disk_app::{self, Reply, Store};
 use crate::lines::converse;
 
@@ -64,7 +65,8 @@ async fn run(Settings { node: settings, orders, joins, .. }: Settings) -> Result
 
 async fn carry_out(node: Node, order: Order) -> Result<Value, Unmet> {
     match order {
-        Order::Create(shard) => node.create(ShardId(shard), COPIES).await?,
+        Order::Create { shard, copies } => node.create(ShardId(shard), copies).await?,
+        Order::Delete(shard) => node.delete(ShardId(shard)).await?,
         Order::Move { shard, from, to } => node.move_copy(ShardId(shard), NodeId(from), NodeId(to)).await?,
         Order::Drain(id) => node.drain(NodeId(id)).await?,
         Order::Undrain(id) => node.undrain(NodeId(id)).await?,
@@ -72,7 +74,17 @@ async fn carry_out(node: Node, order: Order) -> Result<Value, Unmet> {
         Order::RemoveNode(id) => node.remove_node(NodeId(id)).await?,
         Order::AddNode(id, address) => node.add_node(NodeId(id), &address.to_string()).await?,
         Order::ReplaceNode(id, address) => node.replace_node(NodeId(id), NodeId(id), &address.to_string()).await?,
+        Order::Recover(shard) => node.recover(ShardId(shard), COPIES).await?,
+        Order::RestoreShard(shard, backup) => node.restore_shard(backup, ShardId(shard), COPIES).await?,
+        Order::BeginEmpty(shard) => node.begin_empty(ShardId(shard), COPIES).await?,
+        Order::DiscardOlderCopies(shard) => node.discard_older_copies(ShardId(shard)).await?,
+        Order::BackUp { to, except } => {
+            let saved = node.back_up_except(to, except.into_iter().map(ShardId)).await?;
+            return Ok(json!(saved.keys().map(|shard| shard.0).collect::<BTreeSet<_>>()));
+        }
         Order::Verify(shard) => drop(node.shard(ShardId(shard)).verify().await?),
+        Order::Troubles => return Ok(node.troubles().into_iter().map(|trouble| json!(finding(trouble))).collect()),
+        Order::HomeLeader => return Ok(json!(node.raft().leader().borrow().map(|leader| leader.0))),
         Order::Map => return Ok(json!(map(&node.placement().await?))),
         Order::Holdings => return Ok(json!(holdings(&node))),
         Order::Contents(shard) => {
@@ -80,21 +92,22 @@ async fn carry_out(node: Node, order: Order) -> Result<Value, Unmet> {
             return Ok(json!(copy.read(|store| store.items.clone()).await?));
         }
         Order::Submit(shard, command) => {
-            return Ok(json!(reply(&node, node.shard(ShardId(shard)).submit(command)).await));
+            return Ok(json!(reply(&node, node.shard(ShardId(shard)).submit(command)).await?));
         }
         Order::Query(shard, key) => {
-            return Ok(json!(reply(&node, node.shard(ShardId(shard)).query(key)).await));
+            return Ok(json!(reply(&node, node.shard(ShardId(shard)).query(key)).await?));
         }
     }
     Ok(Value::Null)
 }
 
 /// Makes a client's `call`. The others refuse the calls of a wiped node until it has been added, and those have no effect.
-async fn reply(node: &Node, call: impl Future<Output = Result<Reply, ReplicaError>>) -> Reply {
+async fn reply(node: &Node, call: impl Future<Output = Result<Reply, ReplicaError>>) -> Result<Reply, Unmet> {
     let is_member = node.raft().watch().borrow().membership.contains(node.id());
     match call.await {
-        Err(ReplicaError::Refused(_)) if !is_member => Reply::NotDone,
-        outcome => outcome.unwrap_or_else(Reply::of_error),
+        Err(ReplicaError::Refused(_)) if !is_member => Ok(Reply::NotDone),
+        Err(ReplicaError::Refused(why)) => Err(Unmet::Refused(why)),
+        outcome => Ok(outcome.unwrap_or_else(Reply::of_error)),
     }
 }
 
@@ -103,6 +116,7 @@ fn map(placement: &Placement) -> Map {
     let moving = shards.clone().filter(|(_, shard)| !shard.is_settled());
     Map {
         wanted: shards.map(|(id, shard)| (id.0, shard.wanted.iter().map(|node| node.0).collect())).collect(),
+        generations: placement.shards.iter().map(|(id, shard)| (id.0, shard.generation)).collect(),
         moving: moving.map(|(id, shard)| format!("shard {id}: {shard:?}")).collect(),
     }
 }
@@ -115,10 +129,26 @@ fn holdings(node: &Node) -> Holdings {
     }
 }
 
+fn finding((shard, trouble): (ShardId, Trouble)) -> Finding {
+    let kind = match &trouble {
+        Trouble::NoCopies => TroubleKind::NoCopies,
+        Trouble::NoMajority { missing } => TroubleKind::NoMajority { missing: missing.iter().map(|id| id.0).collect() },
+        Trouble::NoMap => TroubleKind::NoMap,
+        Trouble::NoLeader => TroubleKind::NoLeader,
+        Trouble::TooFewCopies { .. } => TroubleKind::TooFewCopies,
+        Trouble::StuckMove { .. } => TroubleKind::StuckMove,
+        Trouble::Unlisted => TroubleKind::Unlisted,
+        Trouble::SetAside => TroubleKind::SetAside,
+        _ => TroubleKind::Unexplained,
+    };
+    Finding { shard: shard.0, kind, text: format!("shard {shard} {trouble}") }
+}
+
 impl From<ReplicaError> for Unmet {
     fn from(error: ReplicaError) -> Unmet {
         match error {
             ReplicaError::Unavailable(_) | ReplicaError::OutcomeUnknown(_) => Unmet::ForNow(error.to_string()),
+            ReplicaError::Refused(why) => Unmet::Refused(why),
             error => Unmet::ForGood(error.to_string()),
         }
     }

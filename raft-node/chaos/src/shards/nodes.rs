@@ -1,42 +1,47 @@
 //! The five processes, the network between them, and what they have on their disks.
 
 use std::cell::RefCell;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
 use std::io::ErrorKind;
 use std::ops::RangeInclusive;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::Stdio;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, bail, ensure};
 use raft_core::NodeId;
 use raft_core::sim::schedule::Dice;
-use raft_node::{Remote, RemoteOptions, ShardId, TlsIdentity};
+use raft_node::{Remote, RemoteOptions, TlsIdentity};
 use serde::de::DeserializeOwned;
 use tokio::time::sleep;
 use xtask_cluster::{Addresses, Cluster, free_addresses, free_tcp_address, leashed};
 
-use super::client::Way;
-use super::orders::{COPIES, Holdings, Map, Order, SHARDS, Unmet, give};
+use super::client::StoreRemote;
+use super::orders::{Order, OrderPorts, Unmet, no_op};
 use super::{Options, node};
 use crate::arena::{RECOVERY_WITHIN, panics};
-use crate::disk_app;
+use crate::disk::SmallDisk;
+use crate::disk_app::{self, Reply};
 use crate::proxy::Network;
 
 pub(super) const NODES: u64 = 5;
 pub(super) const IDS: RangeInclusive<u64> = 1..=NODES;
+/// The size of each node's disk.
+pub(super) const DISK_BYTES: u64 = 64 << 20;
 /// The wait before a node is asked again.
-const PAUSE: Duration = Duration::from_millis(50);
+pub(super) const PAUSE: Duration = Duration::from_millis(50);
 
-/// Fields are dropped in this order: the processes before the network that they use.
+/// Fields are dropped in this order: the processes before the disks and the network that they use.
 pub(super) struct Nodes<'a> {
     processes: RefCell<Cluster>,
+    /// Empty where none can be mounted.
+    disks: BTreeMap<u64, SmallDisk>,
     pub(super) network: Network,
     /// Where the nodes reach one another.
     pub(super) gates: Addresses,
-    /// Where they take orders.
-    pub(super) orders: Addresses,
+    pub(super) orders: Arc<OrderPorts>,
     /// The nodes that are no founders any more.
     wiped: RefCell<BTreeSet<u64>>,
     options: &'a Options,
@@ -50,8 +55,32 @@ impl<'a> Nodes<'a> {
         let network = Network::start(&by_id, options.seed)?;
         let gates = IDS.filter_map(|id| Some((id, network.address(NodeId(id))?))).collect();
         let orders = IDS.map(|id| Ok((id, free_tcp_address()?))).collect::<Result<_>>()?;
+        let orders = Arc::new(OrderPorts::new(orders));
         let processes = RefCell::new(Cluster::create(dir, &options.program, "shards", addresses)?);
-        Ok(Nodes { processes, network, gates, orders, wiped: RefCell::default(), options })
+        Ok(Nodes { processes, disks: BTreeMap::new(), network, gates, orders, wiped: RefCell::default(), options })
+    }
+
+    /// Gives each node a disk of [`DISK_BYTES`], before its first start. The error says why that is not possible here.
+    pub(super) fn mount_disks(&mut self) -> Result<()> {
+        let mount = |id| {
+            let disk = SmallDisk::mount(&self.data_dir(id))?;
+            disk.resize(DISK_BYTES)?;
+            Ok((id, disk))
+        };
+        self.disks = IDS.map(mount).collect::<Result<_>>()?;
+        Ok(())
+    }
+
+    /// The bytes in use on the fullest small disk.
+    pub(super) fn most_used_bytes(&self) -> Result<u64> {
+        self.disks.values().try_fold(0, |most, disk| Ok(disk.used()?.max(most)))
+    }
+
+    /// Kills the nodes, and copies their small disks, whose contents are lost when this program ends.
+    pub(super) fn save_disks(&self) -> Result<()> {
+        let mut processes = self.processes.borrow_mut();
+        IDS.into_iter().try_for_each(|id| processes.kill(id))?;
+        self.disks.iter().try_for_each(|(id, disk)| disk.save(&processes.file(*id, "data.saved")))
     }
 
     /// Must be called on the main thread: the process ends with the thread.
@@ -69,7 +98,7 @@ impl<'a> Nodes<'a> {
                 entries: dice.between(20, 80),
                 keep_entries: dice.between(2, 20),
             },
-            orders: self.orders[&id],
+            orders: self.orders.address(id),
             joins: self.wiped.borrow().contains(&id),
             log_level: self.options.log_level.clone(),
         };
@@ -87,13 +116,33 @@ impl<'a> Nodes<'a> {
         self.processes.borrow_mut().kill(id)
     }
 
-    /// Kills a node, deletes its data directory, and starts it again. It then waits to be added.
+    pub(super) fn is_running(&self, id: u64) -> bool {
+        self.processes.borrow().pid(id).is_some()
+    }
+
+    /// Kills a node, and empties its data directory. After its next start it waits to be added.
     pub(super) fn wipe(&self, id: u64) -> Result<()> {
         self.kill(id)?;
-        let dir = self.processes.borrow().file(id, "data");
-        fs::remove_dir_all(&dir).with_context(|| format!("cannot remove {}", dir.display()))?;
+        // The directory itself may be a mount point.
+        for entry in fs::read_dir(self.data_dir(id))? {
+            let path = entry?.path();
+            let removed = if path.is_dir() { fs::remove_dir_all(&path) } else { fs::remove_file(&path) };
+            removed.with_context(|| format!("cannot remove {}", path.display()))?;
+        }
         self.wiped.borrow_mut().insert(id);
-        self.start(id)
+        self.orders.removed.lock().remove(&id);
+        Ok(())
+    }
+
+    /// Drops all packets between a node of `one` side and a node of the `other`, until the network is healed.
+    pub(super) fn cut_between(&self, one: &[u64], other: &[u64]) {
+        let crosses = |from: NodeId, to: NodeId| one.contains(&from.0) && other.contains(&to.0);
+        self.network.change(|from, to| crosses(from, to) || crosses(to, from), |policy| policy.cut = true);
+    }
+
+    /// Cuts the nodes of `side` off from all others, but not from one another.
+    pub(super) fn cut_off(&self, side: &[u64]) {
+        self.cut_between(side, &IDS.filter(|id| !side.contains(id)).collect::<Vec<_>>());
     }
 
     /// No node may end by itself.
@@ -109,16 +158,16 @@ impl<'a> Nodes<'a> {
     }
 
     /// A new `Remote`. It reaches the nodes without a proxy, so it also reaches one that is cut off.
-    pub(super) async fn remote(&self, timeout: Duration) -> Result<Way> {
+    pub(super) async fn remote(&self, timeout: Duration) -> Result<StoreRemote> {
         let [ca, cert, key] = self.processes.borrow().certificate("client-admin");
         let addresses: Vec<_> = self.processes.borrow().addresses.values().map(ToString::to_string).collect();
         let options = RemoteOptions::default().timeout(timeout);
-        Ok(Way::Remote(Remote::connect_with(addresses, TlsIdentity::load(&ca, &cert, &key)?, options).await?))
+        Ok(Remote::connect_with(addresses, TlsIdentity::load(&ca, &cert, &key)?, options).await?)
     }
 
     /// Gives an order once.
     pub(super) async fn give<T: DeserializeOwned>(&self, id: u64, order: &Order) -> Result<T, Unmet> {
-        give(self.orders[&id], order, RECOVERY_WITHIN).await
+        self.orders.give(id, order).await
     }
 
     /// Repeats an order until it is carried out.
@@ -128,7 +177,7 @@ impl<'a> Nodes<'a> {
             self.check_processes()?;
             match self.give(id, &order).await {
                 Ok(answer) => return Ok(answer),
-                Err(Unmet::ForGood(why)) => bail!("{order:?} fails at node {id}: {why}"),
+                Err(Unmet::Refused(why) | Unmet::ForGood(why)) => bail!("{order:?} fails at node {id}: {why}"),
                 Err(unmet) => {
                     ensure!(begin.elapsed() < RECOVERY_WITHIN, "{order:?} does not end at node {id}: {unmet:?}");
                 }
@@ -137,44 +186,35 @@ impl<'a> Nodes<'a> {
         }
     }
 
-    /// Waits until the copies are where the map says, and nowhere else. Returns that map.
-    pub(super) async fn settle(&self) -> Result<Map> {
+    /// Repeats `attempt` until it has a result. The error says that `what` does not happen.
+    pub(super) async fn wait_until<T>(&self, what: &str, attempt: impl AsyncFn() -> Option<T>) -> Result<T> {
         let begin = Instant::now();
         loop {
-            let mut map: Map = self.insist(1, Order::Map).await?;
-            let is_whole =
-                map.wanted.len() == SHARDS as usize && map.wanted.values().all(|nodes| nodes.len() == COPIES);
-            ensure!(is_whole, "the map has lost shards or copies: {map:?}");
-            let mut differences = std::mem::take(&mut map.moving);
-            for id in IDS {
-                differences.extend(self.differences(id, &map).await?);
+            self.check_processes()?;
+            if let Some(result) = attempt().await {
+                return Ok(result);
             }
-            if differences.is_empty() {
-                return Ok(map);
-            }
-            let differences = differences.join("; ");
-            ensure!(begin.elapsed() < RECOVERY_WITHIN, "the copies are not where the map says: {differences}");
-            sleep(2 * PAUSE).await;
+            ensure!(begin.elapsed() < RECOVERY_WITHIN, "waited in vain until {what}");
+            sleep(PAUSE).await;
         }
     }
 
-    /// How a node's copies and folders differ from the map.
-    async fn differences(&self, id: u64, map: &Map) -> Result<Vec<String>> {
-        let wanted = map.wanted.iter().filter(|(_, nodes)| nodes.contains(&id));
-        let wanted: BTreeSet<u32> = wanted.map(|(shard, _)| *shard).collect();
-        let Holdings { all, voting } = self.insist(id, Order::Holdings).await?;
-        let copies = (&all - &wanted).into_iter().map(|shard| format!("has a copy of shard {shard}"));
-        let votes = (&wanted - &voting).into_iter().map(|shard| format!("has no voting copy of shard {shard}"));
-        let mut differences: Vec<String> = copies.chain(votes).collect();
+    /// Has a node submit a command without an effect, once. The error is the reply, unless that is an acknowledgement.
+    pub(super) async fn probe(&self, id: u64, shard: u32) -> Result<(), Reply> {
+        match self.orders.call(id, &Order::Submit(shard, no_op(String::new()))).await {
+            Reply::Mismatch { .. } => Ok(()),
+            other => Err(other),
+        }
+    }
 
-        let groups: BTreeSet<String> = wanted.iter().map(|shard| ShardId(*shard).group(1).to_string()).collect();
-        let data_dir = self.processes.borrow().file(id, "data");
-        let folders = names(&data_dir.join("raft-groups"), "")?;
-        differences.extend((&folders - &groups).iter().map(|group| format!("has raft-groups/{group}")));
-        differences.extend((&groups - &folders).iter().map(|group| format!("lacks raft-groups/{group}")));
-        let snapshots = names(&data_dir.join("snapshots"), "group-")?;
-        differences.extend((&snapshots - &groups).iter().map(|group| format!("has snapshots/group-{group}")));
-        Ok(differences.iter().map(|difference| format!("node {id} {difference}")).collect())
+    /// The names of the groups that have a directory on a node's disk, and of those that have snapshots there.
+    pub(super) fn stored_groups(&self, id: u64) -> Result<[BTreeSet<String>; 2]> {
+        let data_dir = self.data_dir(id);
+        Ok([names(&data_dir.join("raft-groups"), "")?, names(&data_dir.join("snapshots"), "group-")?])
+    }
+
+    fn data_dir(&self, id: u64) -> PathBuf {
+        self.processes.borrow().file(id, "data")
     }
 }
 
