@@ -45,7 +45,8 @@ pub enum Trouble {
         /// The voters that it is not in touch with, or whose copies have failed or are lost.
         missing: Vec<NodeId>,
     },
-    /// The node keeps its copy closed, because the home group has not confirmed the node's map since its start.
+    /// The node gets no map from the home group. It keeps its copy closed if it has had none since its start. Otherwise
+    /// it was removed, or other nodes have a newer map, and the copy runs unless they know it to be superseded.
     NoMap,
     /// The node's copy has known no leader for several election timeouts.
     NoLeader,
@@ -178,7 +179,7 @@ impl fmt::Display for Trouble {
         let list = |nodes: &[NodeId]| nodes.iter().map(NodeId::to_string).collect::<Vec<_>>().join(", ");
         match self {
             Trouble::NoCopies => f.write_str("has lost all its copies"),
-            Trouble::NoMap => f.write_str("is closed at this node, until the home group confirms the node's map"),
+            Trouble::NoMap => f.write_str("has a copy at this node, which gets no map from the home group"),
             Trouble::NoMajority { missing } => write!(f, "has no majority without the nodes {}", list(missing)),
             Trouble::NoLeader => f.write_str("has no leader"),
             Trouble::Failed(why) => write!(f, "has stopped at this node: {why}"),

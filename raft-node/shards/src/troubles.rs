@@ -23,7 +23,7 @@ use crate::placement::is_moving;
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// An election takes less.
 const NO_LEADER_AFTER: Duration = Duration::from_secs(5);
-/// A start takes less.
+/// A start takes less, and so does an election in the home group.
 const NO_MAP_AFTER: Duration = Duration::from_secs(5);
 /// Most nodes that are asked for their condition in one interval. Larger clusters are asked in turns.
 const ASKED_AT_A_TIME: usize = 8;
@@ -60,7 +60,6 @@ impl Lasting {
 }
 
 /// Checks the shards until the node stops, and shows the monitor what it finds.
-#[cfg_attr(not(feature = "monitoring"), allow(unused_variables))]
 pub(crate) fn watch<A: Replicated>(host: Arc<Host<A>>, follower: &Arc<Follower<A>>) -> Arc<Mutex<Findings>> {
     let findings = Arc::new(Mutex::new(Findings::default()));
     #[cfg(feature = "monitoring")]
@@ -75,6 +74,7 @@ pub(crate) fn watch<A: Replicated>(host: Arc<Host<A>>, follower: &Arc<Follower<A
     host.spawn(ask_nodes(host.clone(), conditions.clone()));
     let outdated = outdated::watch(host.clone());
     let published = findings.clone();
+    let follower = follower.clone();
     host.clone().spawn(async move {
         let started = Instant::now();
         let (mut leaderless, mut moving) = (Lasting::default(), Lasting::default());
@@ -84,7 +84,12 @@ pub(crate) fn watch<A: Replicated>(host: Arc<Host<A>>, follower: &Arc<Follower<A
                 let own = host.defects(&map);
                 defects.lock().clone_from(&own);
                 let nodes = Nodes::of(&host, own, &conditions.lock());
-                *published.lock() = check(&host, &map, &nodes, &outdated.lock(), &mut leaderless, &mut moving);
+                let mut found = check(&host, &map, &nodes, &outdated.lock(), &mut leaderless, &mut moving);
+                let is_removed = !host.home.raft().watch().borrow().membership.contains(host.own.id);
+                if is_removed || follower.behind_for() >= NO_MAP_AFTER {
+                    distrust_map(&host, &mut found);
+                }
+                *published.lock() = found;
             } else if started.elapsed() >= NO_MAP_AFTER {
                 *published.lock() = without_map(&host);
             }
@@ -157,6 +162,15 @@ fn without_map<A: Replicated>(host: &Host<A>) -> Findings {
     let waiting = host.copies.all().into_iter().filter(|(_, state)| !matches!(state, CopyState::SetAside));
     let shards: BTreeSet<_> = waiting.filter_map(|(group, _)| Some(ShardId::of(group)?.0)).collect();
     Findings { troubles: shards.into_iter().map(|shard| (shard, Trouble::NoMap)).collect(), ..Findings::default() }
+}
+
+/// Replaces what an outdated map says of the shards, whose remedies would mislead at a node that was removed.
+fn distrust_map<A: Replicated>(host: &Host<A>, found: &mut Findings) {
+    let shards: BTreeSet<_> =
+        host.copies.all().into_iter().filter_map(|(group, _)| Some(ShardId::of(group)?.0)).collect();
+    found.troubles.retain(|(_, trouble)| trouble.is_local());
+    found.troubles.extend(shards.into_iter().map(|shard| (shard, Trouble::NoMap)));
+    found.troubles.sort_by_key(|(shard, trouble)| (trouble.rank(), *shard));
 }
 
 fn check<A: Replicated>(

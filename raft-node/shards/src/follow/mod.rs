@@ -13,6 +13,7 @@ use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
+use std::time::Duration;
 
 use parking_lot::Mutex;
 use raft_core::GroupId;
@@ -21,7 +22,7 @@ use raft_node_api::ShardId;
 use raft_node_replica::Replicated;
 use raft_node_runtime::{GroupError, StartError};
 use tokio::sync::{Semaphore, mpsc, oneshot, watch};
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 use self::keeper::{Hold, Keeper};
 use self::retry::Retry;
@@ -44,6 +45,8 @@ pub(crate) struct Follower<A> {
     is_unfit: AtomicBool,
     /// The copies that another node has called superseded, while this node's map could not tell.
     superseded: Mutex<BTreeSet<GroupId>>,
+    /// Since when another node is known to have a newer map, while this node knows no leader of the home group.
+    behind_since: Mutex<Option<Instant>>,
 }
 
 #[derive(Clone)]
@@ -72,6 +75,7 @@ impl<A: Replicated> Follower<A> {
             reading,
             is_unfit: false.into(),
             superseded: Mutex::default(),
+            behind_since: Mutex::default(),
         });
         for (shard, generations) in stored {
             follower.keeper(shard, generations);
@@ -92,6 +96,11 @@ impl<A: Replicated> Follower<A> {
         let (hold, held) = oneshot::channel();
         let _ = self.keeper(shard, Vec::new()).holds.send(hold);
         held.await.map_err(|_| GroupError::ShuttingDown)
+    }
+
+    /// For how long this node has known of a newer map that it does not get.
+    pub(crate) fn behind_for(&self) -> Duration {
+        self.behind_since.lock().map_or_default(|since| since.elapsed())
     }
 
     #[cfg(feature = "monitoring")]

@@ -41,12 +41,19 @@ pub(super) async fn watch<A: Replicated>(follower: Arc<Follower<A>>) {
     let host = &follower.host;
     let mut leader = host.home.raft().leader();
     let mut compared: Option<Compared> = None;
-    while leader.wait_for(Option::is_none).await.is_ok() {
+    loop {
+        if leader.borrow().is_some() {
+            *follower.behind_since.lock() = None;
+        }
+        if leader.wait_for(Option::is_none).await.is_err() {
+            return;
+        }
         sleep(INTERVAL).await;
         if leader.borrow().is_some() || host.confirmed_map().is_none() {
             continue;
         }
         let Some((index, node)) = newer_map(host).await else { continue };
+        follower.behind_since.lock().get_or_insert_with(Instant::now);
         let pause = match compared.as_ref().filter(|last| last.index == index) {
             Some(last) if last.at.elapsed() < last.pause => continue,
             Some(last) => (2 * last.pause).min(LONGEST_PAUSE),

@@ -89,7 +89,7 @@ async fn removed_nodes_that_start_again_do_not_run_the_older_generation() {
     let returned = [cluster.restart(a).await.unwrap(), cluster.restart(b).await.unwrap()];
     for node in returned {
         // The leader may still send its log to the node that it has removed last.
-        let is_closed = || matches!(node.troubles()[..], [(SHARD, Trouble::NoMap | Trouble::SetAside)]);
+        let is_closed = || node.troubles().first() == Some(&(SHARD, Trouble::NoMap));
         until(async || is_closed() || node.local(SHARD).is_some()).await;
         assert!(node.host.copies.get(SHARD).is_none());
     }
@@ -112,6 +112,26 @@ async fn removed_nodes_that_have_never_stopped_close_the_older_generation_when_t
         outcome = left.submit(10_500) => assert!(outcome.is_err()),
         () = until(async || left.raft().leader().borrow().is_none()) => {}
     }
+    // By its own map, the shard would have no majority.
+    until(async || returned.troubles() == [(SHARD, Trouble::NoMap), (SHARD, Trouble::SetAside)]).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_member_lists_no_map_only_while_it_misses_changes_of_the_map() {
+    let (cluster, [a, ..], [leader, _]) = start_with_shard(|_| builder()).await;
+    lead_home(&cluster, leader).await;
+    cluster.cut_link(a, leader);
+    let behind = node(&cluster, a);
+    until(async || {
+        // A busy machine may have caused an election.
+        lead_home(&cluster, leader).await;
+        node(&cluster, leader).undrain(a).await.unwrap();
+        behind.troubles() == [(SHARD, Trouble::NoMap)]
+    })
+    .await;
+    assert_eq!(behind.shard(SHARD).submit(1).await, Ok(2));
+    cluster.restore_link(a, leader);
+    until(async || behind.troubles().is_empty()).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
