@@ -14,7 +14,7 @@
 //!
 //! Which packets are hit depends on the seed and on the packets; the latter are never the same twice.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -38,6 +38,8 @@ const MAX_WAITING: usize = 4096;
 const MAX_BACKLOG: Duration = Duration::from_millis(500);
 /// Shortest and longest extra delay of a packet that others are to overtake.
 const OVERTAKEN_BY: (Duration, Duration) = (Duration::from_millis(1), Duration::from_millis(30));
+/// Most ports of a node for which a gate keeps a back, beside the one at which the node listens.
+const MAX_FORWARDERS: usize = 8;
 /// Size of each socket's buffers that the kernel is asked for, in bytes: bursts must not be lost here by accident.
 const SOCKET_BUFFER: usize = 4 << 20;
 
@@ -194,8 +196,9 @@ struct Gate {
     paths: Paths,
     processes: Processes,
     seed: u64,
-    /// The address from which each node has forwarded last, and the task of its back.
-    forwarders: BTreeMap<NodeId, (SocketAddr, JoinSet<()>)>,
+    /// The addresses from which each node has forwarded, the oldest first, each with the task of its back. A node uses
+    /// several at a time, since it asks a node that is to be added from a port of its own.
+    forwarders: BTreeMap<NodeId, VecDeque<(SocketAddr, JoinSet<()>)>>,
 }
 
 impl Gate {
@@ -211,14 +214,18 @@ impl Gate {
         Ok(direction(sender, self.node, &back, self.address))
     }
 
-    /// Adds `source` to `directions` if it belongs to another node, in place of that node's former process.
+    /// Adds `source` to `directions` if it belongs to another node. That node's oldest address may have to give way.
     fn admit(&mut self, source: SocketAddr, directions: &mut BTreeMap<SocketAddr, Direction>) {
         let mut task = JoinSet::new();
         if let Some(sender) = self.processes.owner(source.port()).filter(|sender| *sender != self.node)
             && let Ok(direction) = self.open_back(sender, source, &mut task)
         {
-            if let Some((former, _)) = self.forwarders.insert(sender, (source, task)) {
-                directions.remove(&former);
+            let forwarders = self.forwarders.entry(sender).or_default();
+            forwarders.push_back((source, task));
+            if forwarders.len() > MAX_FORWARDERS
+                && let Some((oldest, _)) = forwarders.pop_front()
+            {
+                directions.remove(&oldest);
             }
             directions.insert(source, direction);
         }
@@ -442,6 +449,21 @@ mod tests {
         };
         assert_eq!(tokio::time::timeout(Duration::from_secs(20), exchange).await.unwrap(), (4, gate));
         assert_eq!(network.totals().duplicated, 1, "the request, and not the answer");
+    }
+
+    #[tokio::test]
+    async fn a_node_forwards_from_several_ports_at_a_time() {
+        let [a, b, first, second] = [(); 4].map(|()| socket().unwrap());
+        let nodes = [(A, a.local_addr().unwrap()), (B, b.local_addr().unwrap())].into();
+        let network = Network::start(&nodes, 7).unwrap();
+        network.processes.insert(B, std::process::id());
+        let back_of = async |forwarder: &UdpSocket| {
+            forwarder.send_to(b"ask", network.address(A).unwrap()).await.unwrap();
+            tokio::time::timeout(Duration::from_secs(20), a.recv_from(&mut [0; 9])).await.unwrap().unwrap().1
+        };
+        let backs = [back_of(&first).await, back_of(&second).await];
+        assert_ne!(backs[0], backs[1]);
+        assert_eq!([back_of(&first).await, back_of(&second).await], backs);
     }
 
     #[tokio::test]
