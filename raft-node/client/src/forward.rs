@@ -157,6 +157,11 @@ impl Forwarder {
         nodes.doubt(node);
     }
 
+    /// Says where a node is dialled first, whatever address other nodes give for it.
+    pub fn prefer(&self, node: NodeId, address: String) {
+        self.0.dialled.lock().client.inner.nodes.configure(node, address);
+    }
+
     /// Sends a request to `node` once, and waits for the response until `end`.
     ///
     /// # Errors

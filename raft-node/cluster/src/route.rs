@@ -1,5 +1,6 @@
 //! The way to the leader, which may be this node, and when a request that has failed is tried again.
 
+use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::OnceLock;
 use std::time::Duration;
 
@@ -99,9 +100,15 @@ impl Router {
 
     /// Keeps the forwarder's addresses up to date until the node stops, and then closes the forwarder.
     pub async fn maintain(&self) {
+        let own = self.raft.id();
+        // The address at which the others reach this node may not work from here, as behind a NAT.
+        if let Some(listen) = self.raft.address() {
+            self.forwarder.prefer(own, from_this_host(listen).to_string());
+        }
         let mut addresses = self.raft.addresses();
         loop {
-            let known = addresses.borrow_and_update().clone();
+            let mut known = addresses.borrow_and_update().clone();
+            known.remove(&own);
             known.into_iter().for_each(|(node, address)| self.forwarder.locate(node, address));
             tokio::select! {
                 _ = self.raft.stopped() => return self.forwarder.close().await,
@@ -109,6 +116,11 @@ impl Router {
             }
         }
     }
+}
+
+/// Where a node reaches its own socket at `listen`. A socket at `[::]` takes IPv4 too, and the host may lack `::1`.
+fn from_this_host(listen: SocketAddr) -> SocketAddr {
+    if listen.ip().is_unspecified() { (Ipv4Addr::LOCALHOST, listen.port()).into() } else { listen }
 }
 
 /// The attempts of one request.

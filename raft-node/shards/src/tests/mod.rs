@@ -13,6 +13,7 @@ mod members;
 mod monitoring;
 mod moves;
 mod on_disk;
+mod own_address;
 mod remotes;
 mod repairs;
 mod same_results;
