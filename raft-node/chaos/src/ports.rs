@@ -27,6 +27,9 @@ impl Processes {
             .filter_map(|mut row| row.nth(1).filter(|local| local.ends_with(&port)).and(row.nth(7)))
             .map(|inode| format!("socket:[{inode}]"))
             .collect();
+        if sockets.is_empty() {
+            return None;
+        }
         let has_socket = |pid: u32| {
             let files = fs::read_dir(format!("/proc/{pid}/fd")).into_iter().flatten().flatten();
             let mut targets = files.filter_map(|file| fs::read_link(file.path()).ok());

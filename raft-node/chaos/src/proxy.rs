@@ -40,6 +40,8 @@ const MAX_BACKLOG: Duration = Duration::from_millis(500);
 const OVERTAKEN_BY: (Duration, Duration) = (Duration::from_millis(1), Duration::from_millis(30));
 /// Most ports of a node for which a gate keeps a back, beside the one at which the node listens.
 const MAX_FORWARDERS: usize = 8;
+/// How long a gate drops the packets from a port that is no other node's, before it looks for the port's owner again.
+const STRANGER_FOR: Duration = Duration::from_secs(1);
 /// Size of each socket's buffers that the kernel is asked for, in bytes: bursts must not be lost here by accident.
 const SOCKET_BUFFER: usize = 4 << 20;
 
@@ -124,7 +126,16 @@ impl Network {
         for (&node, &address) in nodes {
             let (socket, paths, processes) = (Arc::new(socket()?), paths.clone(), processes.clone());
             gates.insert(node, socket.local_addr()?);
-            let gate = Gate { node, address, socket, paths, processes, seed, forwarders: BTreeMap::new() };
+            let gate = Gate {
+                node,
+                address,
+                socket,
+                paths,
+                processes,
+                seed,
+                forwarders: BTreeMap::new(),
+                strangers: BTreeMap::new(),
+            };
             let mut directions = BTreeMap::new();
             for (&other, &source) in nodes.iter().filter(|(other, _)| **other != node) {
                 directions.insert(source, gate.open_back(other, source, &mut tasks)?);
@@ -199,6 +210,9 @@ struct Gate {
     /// The addresses from which each node has forwarded, the oldest first, each with the task of its back. A node uses
     /// several at a time, since it asks a node that is to be added from a port of its own.
     forwarders: BTreeMap<NodeId, VecDeque<(SocketAddr, JoinSet<()>)>>,
+    /// When each of these addresses was found to be no other node's. That search is too slow to be made for each packet: the
+    /// gate would fall behind, and then get only packets from ports that are closed by now.
+    strangers: BTreeMap<SocketAddr, Instant>,
 }
 
 impl Gate {
@@ -216,6 +230,10 @@ impl Gate {
 
     /// Adds `source` to `directions` if it belongs to another node. That node's oldest address may have to give way.
     fn admit(&mut self, source: SocketAddr, directions: &mut BTreeMap<SocketAddr, Direction>) {
+        self.strangers.retain(|_, since| since.elapsed() < STRANGER_FOR);
+        if self.strangers.contains_key(&source) {
+            return;
+        }
         let mut task = JoinSet::new();
         if let Some(sender) = self.processes.owner(source.port()).filter(|sender| *sender != self.node)
             && let Ok(direction) = self.open_back(sender, source, &mut task)
@@ -228,6 +246,8 @@ impl Gate {
                 directions.remove(&oldest);
             }
             directions.insert(source, direction);
+        } else {
+            self.strangers.insert(source, Instant::now());
         }
     }
 }
