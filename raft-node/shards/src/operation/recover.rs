@@ -6,11 +6,11 @@ use raft_node_api::ShardId;
 use raft_node_replica::{ReplicaError, Replicated};
 
 use super::renewal::{Seed, check_copies};
-use super::survey::Best;
+use super::survey::{Best, Survey};
 use super::waiting::failed;
 use crate::copies::CopyState;
 use crate::handle::Shards;
-use crate::map::{MapError, ShardEntry};
+use crate::map::{Map, MapError, ShardEntry};
 
 /// Which copy a recovery may go on from.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -60,17 +60,35 @@ impl<A: Replicated> Shards<A> {
         };
         let stored = self.host.stored_generations(shard).await?;
         let present = entry.map(|entry| entry.generation).or(stored.last().copied()).unwrap_or(1);
-        let mut survey = self.host.survey(&map, shard, present).await?;
+        let (survey, has_copy) = self.check_best(&map, shard, present, allowed).await?;
+        let seed = if has_copy {
+            Seed::Copy(present)
+        } else if entry.is_some_and(ShardEntry::is_unused) {
+            Seed::Unused
+        } else {
+            let older = self.older_copy(shard, &stored, present, allowed).await?;
+            self.check_best(&map, shard, older, allowed).await?;
+            Seed::Copy(older)
+        };
+        self.replace_generation(&map, shard, copies, seed, survey).await
+    }
+
+    /// Surveys a `generation`, and fails if another node has its best copy. Also returns whether any copy has an entry.
+    async fn check_best(
+        &self,
+        map: &Map,
+        shard: ShardId,
+        generation: u32,
+        allowed: Source,
+    ) -> Result<(Survey, bool), ReplicaError> {
+        let mut survey = self.host.survey(map, shard, generation).await?;
         if allowed == Source::MayBeOlder {
             survey.give_up_stopped_copies(self.id());
         }
-        let seed = match survey.best(self.id()) {
-            Some(best) if best.node == self.id() => Seed::Copy(present),
-            Some(best) => return Err(better_copy(shard, best)),
-            None if entry.is_some_and(ShardEntry::is_unused) => Seed::Unused,
-            None => Seed::Copy(self.older_copy(shard, &stored, present, allowed).await?),
-        };
-        self.replace_generation(&map, shard, copies, seed, survey).await
+        match survey.best(self.id()) {
+            Some(best) if best.node != self.id() => Err(better_copy(shard, best)),
+            best => Ok((survey, best.is_some())),
+        }
     }
 
     /// The newest of the `stored` generations before the `present` one, of which no copy is left.

@@ -10,10 +10,12 @@
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::time::Duration;
 
 use raft_core::NodeId;
 use raft_node_api::ShardId;
 use raft_node_replica::{ReplicaError, Replicated};
+use tokio::time::timeout;
 
 use super::scratch::{Scratch, detached, with_scratch};
 use super::survey::Survey;
@@ -23,6 +25,9 @@ use crate::handle::Shards;
 use crate::host::Host;
 use crate::map::{Command, MAX_COPIES, Map, MapError};
 use crate::placement;
+
+/// For so long after the last check the map is asked to replace a generation. Later, its majority may be at work again.
+const COMMIT_WITHIN: Duration = Duration::from_secs(3);
 
 /// What a new generation begins with.
 #[derive(Clone, Debug)]
@@ -94,10 +99,12 @@ impl<A: Replicated> Host<A> {
     /// The founding may have taken long, and what was lost before may be back.
     async fn check_again(&self, renewal: &Renewal) -> Result<(), ReplicaError> {
         let shard = renewal.shard;
+        // First, since this may wait for a leader.
+        self.newest_map().await?;
         if let Some(survey) = &renewal.survey {
-            self.check_silence(survey, shard).await?;
+            self.confirm(survey, shard).await?;
         }
-        if matches!(renewal.seed, Seed::Unused) && self.newest_map().await?.entry(shard)?.members.is_some() {
+        if matches!(renewal.seed, Seed::Unused) && self.map().entry(shard)?.members.is_some() {
             return Err(ReplicaError::Refused(format!("shard {shard} has got a leader, so it needs no recovery")));
         }
         Ok(())
@@ -140,7 +147,10 @@ impl<A: Replicated> Shards<A> {
             let Renewal { shard, after, generation, wanted, .. } = renewal;
             let command =
                 Command::Renew { shard, after, generation, founder: host.own.id, disk: host.own.disk, wanted };
-            let outcome = host.home.submit(command).await?;
+            let limit = if after.is_some() { COMMIT_WITHIN } else { Duration::MAX };
+            let late =
+                |_| ReplicaError::OutcomeUnknown(format!("the map may have the new generation of shard {shard}"));
+            let outcome = timeout(limit, host.home.submit(command)).await.map_err(late)??;
             host.newest_map().await.map_err(|error| error.after(Some("the map may have been changed")))?;
             Ok(outcome)
         })

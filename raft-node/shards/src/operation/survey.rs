@@ -26,6 +26,8 @@ const ASKED_FOR: Duration = Duration::from_secs(5);
 /// What the nodes have said at any time of a survey.
 #[derive(Default)]
 pub(super) struct Survey {
+    /// The generation that was asked about.
+    generation: u32,
     /// The nodes that have not answered.
     silent: BTreeSet<NodeId>,
     /// The nodes that could take a new copy at once.
@@ -100,6 +102,10 @@ impl Survey {
     }
 }
 
+fn majority_runs(shard: ShardId) -> ReplicaError {
+    ReplicaError::Refused(format!("a majority of shard {shard} runs, so it needs no recovery"))
+}
+
 impl<A: Replicated> Host<A> {
     /// Asks all nodes for their copies of a `generation`. Waits for those that are being opened, since one may be the best.
     ///
@@ -109,15 +115,16 @@ impl<A: Replicated> Host<A> {
         let others: Vec<_> = map.nodes.keys().copied().filter(|id| *id != own && map.disk(*id).is_some()).collect();
         let mut end = Instant::now() + ASKED_FOR;
         let given_up = end + self.timeout();
-        let mut survey = Survey { silent: others.iter().copied().collect(), ready: [own].into(), ..Survey::default() };
+        let mut survey =
+            Survey { generation, silent: others.iter().copied().collect(), ready: [own].into(), ..Survey::default() };
         loop {
             let is_last_round = Instant::now() >= end;
             let opening_elsewhere = self.ask_others(&mut survey, &others, shard.group(generation)).await;
             let is_opening_here = self.look_at_own_copy(&mut survey, shard, generation).await;
-            if survey.has_majority() {
-                return Err(ReplicaError::Refused(format!(
-                    "a majority of shard {shard} runs, so it needs no recovery"
-                )));
+            // A lone copy that the map lacks is adopted: it is closed before it is read.
+            let is_adopted = !map.shards.contains_key(&shard) && survey.running.keys().eq([&own]);
+            if survey.has_majority() && !is_adopted {
+                return Err(majority_runs(shard));
             }
             match opening_elsewhere.or(is_opening_here.then_some(own)) {
                 None if is_last_round => return self.check_silence(&survey, shard).await.map(|()| survey),
@@ -131,6 +138,24 @@ impl<A: Replicated> Host<A> {
             }
             sleep(PAUSE).await;
         }
+    }
+
+    /// Checks that nothing has changed since a `survey`. This node's own copy is closed by now, and counts as it did then.
+    pub(super) async fn confirm(&self, survey: &Survey, shard: ShardId) -> Result<(), ReplicaError> {
+        let others: Vec<_> = survey.ready.iter().copied().filter(|id| *id != self.own.id).collect();
+        let mut now = Survey { silent: others.iter().copied().collect(), ..Survey::default() };
+        let opening = self.ask_others(&mut now, &others, shard.group(survey.generation)).await;
+        let has_begun_to_run =
+            |node: &&NodeId| !survey.running.contains_key(node) && now.running[node].last.index.0 > 0;
+        let has_grown =
+            |node: &&NodeId| survey.running.get(node).is_some_and(|then| then.last < now.running[node].last);
+        let changed = now.running.keys().find(|node| has_begun_to_run(node) || has_grown(node));
+        if let Some(node) = changed.or(now.silent.first()).or(opening.as_ref()) {
+            return Err(ReplicaError::Refused(format!(
+                "node {node} has stopped answering, or its copy of shard {shard} has changed during the call: repeat the call"
+            )));
+        }
+        self.check_silence(survey, shard).await
     }
 
     /// Asks each of the `others` once. Returns one that does not know the state of its copy yet.
@@ -175,7 +200,7 @@ impl<A: Replicated> Host<A> {
     }
 
     /// Fails if a node that has not answered the `survey` is connected to one that has.
-    pub(super) async fn check_silence(&self, survey: &Survey, shard: ShardId) -> Result<(), ReplicaError> {
+    async fn check_silence(&self, survey: &Survey, shard: ShardId) -> Result<(), ReplicaError> {
         let others: Vec<_> = survey.ready.iter().copied().filter(|id| *id != self.own.id).collect();
         let conditions = join_all(others.iter().map(|node| self.condition_of(*node, None))).await;
         let links = others.into_iter().zip(conditions).filter_map(|(node, it)| Some((node, it.ok()?.connected)));

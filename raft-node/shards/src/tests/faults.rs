@@ -151,7 +151,7 @@ async fn a_wiped_founder_joins_its_shards() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_copy_that_the_map_lacks_is_kept_served_and_reported() {
+async fn a_copy_that_the_map_lacks_is_kept_served_reported_and_adopted() {
     let mut cluster = start(2).await;
     let host = node(&cluster, NodeId(1)).host;
     let options = host.groups.options().founders([NodeId(1)]);
@@ -164,6 +164,8 @@ async fn a_copy_that_the_map_lacks_is_kept_served_and_reported() {
     assert_eq!(other.shard(SHARD).submit(1).await, Ok(6));
     until(async || holder.troubles() == [(SHARD, Trouble::Unlisted)]).await;
     assert_refused(other.create(SHARD, 1).await, "which the map lacks");
+    holder.recover(SHARD, 1).await.unwrap();
+    assert_eq!(other.shard(SHARD).submit(1).await, Ok(7));
     other.delete(SHARD).await.unwrap();
     until(async || holder.local_shards().is_empty()).await;
 }

@@ -25,24 +25,33 @@ impl Gate {
         (reached, open)
     }
 
-    fn builder(&self) -> ShardsBuilder<Counter> {
-        let gate = self.clone();
-        let make = move |_| {
-            let closed = gate.0.lock().take();
-            if let Some((reach, opened)) = closed {
-                let _ = reach.send(());
-                let _ = opened.recv();
-            }
-            Counter::default()
-        };
-        Shards::builder(make).timeout(TIMEOUT)
+    /// Blocks if the gate is closed.
+    fn pass(&self) {
+        let closed = self.0.lock().take();
+        if let Some((reach, opened)) = closed {
+            let _ = reach.send(());
+            let _ = opened.recv();
+        }
     }
+}
+
+/// Calls `opening` whenever an application is opened.
+fn builder_with(opening: impl Fn() + Send + Sync + 'static) -> ShardsBuilder<Counter> {
+    let make = move |_| {
+        opening();
+        Counter::default()
+    };
+    Shards::builder(make).timeout(TIMEOUT)
 }
 
 /// Five nodes. The shard has the sum 1. Its copy at the node that is returned runs, and the two other nodes are cut off.
 async fn start_without_majority(gate: &Gate) -> (Cluster, NodeId, [NodeId; 2]) {
     let gate = gate.clone();
-    let cluster = start_with(5, move |_| gate.builder()).await;
+    let builder = move |_| {
+        let gate = gate.clone();
+        builder_with(move || gate.pass())
+    };
+    let cluster = start_with(5, builder).await;
     let (holders, _) = create(&node(&cluster, NodeId(1)), SHARD, 3).await;
     let [own, away @ ..] = <[NodeId; 3]>::try_from(holders.clone()).unwrap();
     assert_eq!(node(&cluster, own).shard(SHARD).submit(1).await, Ok(1));
@@ -96,6 +105,84 @@ async fn a_recovery_is_undone_if_the_majority_returns_before_it_reaches_the_map(
     };
     assert_refused(tokio::join!(recovering.recover(SHARD, 3), majority_returns).0, "is connected to node");
     is_as_before(&recovering, 2).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_recovery_whose_node_is_cut_off_does_not_commit_after_the_majority_has_returned() {
+    let gate = Gate::default();
+    let (cluster, own, away) = start_without_majority(&gate).await;
+    let recovering = node(&cluster, own);
+    let (reached, open) = gate.close();
+    let majority_returns = async {
+        reached.await;
+        cluster.isolate(own);
+        drop(open);
+        let stored = async || recovering.host.groups.node().stored_groups().await.unwrap();
+        until(async || stored().await.contains(&SHARD.group(2))).await;
+        // So that the node could have made its last check before the others are back.
+        sleep(2 * crate::condition::ANSWER_WITHIN).await;
+        away.into_iter().for_each(|id| cluster.reconnect(id));
+        assert_eq!(node(&cluster, away[0]).shard(SHARD).submit(1).await, Ok(2));
+        cluster.reconnect(own);
+    };
+    assert!(tokio::join!(recovering.recover(SHARD, 3), majority_returns).0.is_err());
+    is_as_before(&recovering, 2).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_recovery_is_undone_if_failed_copies_run_again_before_it_reaches_the_map() {
+    let (gate, is_broken) = (Gate::default(), Arc::new(AtomicBool::new(false)));
+    let shared = (gate.clone(), is_broken.clone());
+    let builder = move |id| {
+        let (gate, is_broken) = shared.clone();
+        builder_with(move || if id == NodeId(1) { gate.pass() } else { assert!(!is_broken.load(Ordering::Relaxed)) })
+    };
+    let mut cluster = start_with(3, builder).await;
+    let recovering = node(&cluster, NodeId(1));
+    recovering.create(SHARD, 3).await.unwrap();
+    assert_eq!(recovering.shard(SHARD).submit(1).await, Ok(1));
+    until(async || (1..=3).all(|id| node(&cluster, NodeId(id)).local(SHARD).is_some())).await;
+    recovering.local(SHARD).unwrap().ready().await.unwrap();
+    is_broken.store(true, Ordering::Relaxed);
+    for id in [2, 3].map(NodeId) {
+        let restarted = cluster.restart(id).await.unwrap();
+        until(async || restarted.troubles().iter().any(|(_, trouble)| matches!(trouble, Trouble::Failed(_)))).await;
+    }
+    let (reached, open) = gate.close();
+    let copies_open = async {
+        reached.await;
+        is_broken.store(false, Ordering::Relaxed);
+        assert_eq!(node(&cluster, NodeId(2)).shard(SHARD).submit(1).await, Ok(2));
+        drop(open);
+    };
+    // An election may have given a failed copy one more entry.
+    assert_refused(tokio::join!(recovering.recover_from_older_copy(SHARD, 3), copies_open).0, "has changed");
+    is_as_before(&recovering, 2).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_recovery_after_one_that_has_never_served_compares_the_copies_that_were_set_aside() {
+    let mut cluster = start(3).await;
+    let [best, behind, founder] = [1, 2, 3].map(|id| node(&cluster, NodeId(id)));
+    best.create(SHARD, 3).await.unwrap();
+    assert_eq!(best.shard(SHARD).submit(1).await, Ok(1));
+    until(async || behind.local(SHARD).is_some()).await;
+    behind.local(SHARD).unwrap().ready().await.unwrap();
+    let held = behind.follower.hold(SHARD).await.unwrap();
+    assert_eq!(best.shard(SHARD).submit(1).await, Ok(2));
+    // As if the third node had recovered the shard, and was lost before it had filled another copy.
+    let crate::steps::Own { id, disk } = founder.host.own;
+    cluster.crash(id).await.unwrap();
+    let renew = Command::Renew { shard: SHARD, after: Some(1), generation: 2, founder: id, disk, wanted: vec![id] };
+    for command in [Command::Reserve { generation: 2 }, renew] {
+        behind.host.submit(command).await.unwrap();
+    }
+    drop(held);
+    until(async || [&best, &behind].iter().all(|node| node.troubles().contains(&(SHARD, Trouble::SetAside)))).await;
+
+    assert_refused(behind.recover(SHARD, 2).await, "node 1 has the best copy");
+    best.recover(SHARD, 2).await.unwrap();
+    assert_eq!(behind.shard(SHARD).submit(0).await, Ok(2));
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -181,7 +268,8 @@ async fn a_restore_in_the_same_cluster_changes_only_the_shards_without_copies() 
     let dir = tempfile::tempdir().unwrap();
     let (backup, other) = (dir.path().join("backup"), ShardId(8));
     let (_cluster, sound) = start_with_lost_shard(&backup, other).await;
-    sound.restore(&backup).await.unwrap();
+    // Until the node has asked the successor, it does not know that the successor's copy is empty.
+    until(async || sound.restore(&backup).await.is_ok()).await;
     assert_eq!(sound.shard(SHARD).submit(0).await, Ok(1));
     assert_eq!(sound.shard(other).submit(0).await, Ok(2));
 }
