@@ -45,8 +45,9 @@ impl<A: Replicated> Shards<A> {
     /// picture of all shards at one moment.
     ///
     /// # Errors
-    /// [`ReplicaError::Refused`] if the folder exists or cannot be written, a shard is deleted meanwhile, or a restore is
-    /// unfinished. [`ReplicaError::Unavailable`] names a shard of which no copy has answered for the timeout.
+    /// [`ReplicaError::Refused`] if the folder exists or cannot be written, a shard is deleted meanwhile, a restore is
+    /// unfinished, or a node has a shard that the map lacks.
+    /// [`ReplicaError::Unavailable`] names a shard of which no copy has answered for the timeout.
     pub async fn back_up(&self, to: impl AsRef<Path>) -> Result<BTreeMap<ShardId, Backup>, ReplicaError> {
         self.back_up_except(to, []).await
     }
@@ -66,6 +67,7 @@ impl<A: Replicated> Shards<A> {
         if let Some(shard) = pending.find(|shard| !left_out.contains(shard)) {
             return Err(ReplicaError::Refused(format!("shard {shard} is yet to be restored")));
         }
+        check_listed(&map, &left_out)?;
         let new = create(to.as_ref()).await?;
         let shards: Vec<ShardId> = map.shards.keys().copied().filter(|shard| !left_out.contains(shard)).collect();
         let saved = stream::iter(shards).map(|shard| self.save(shard, new.clone()));
@@ -181,6 +183,18 @@ impl<A: Replicated> Shards<A> {
         };
         blocking(move || write(&folder, shard, |out| write_backup(view, out))).await
     }
+}
+
+/// Fails if a node has a shard that the `map` lacks, which a backup would miss.
+fn check_listed(map: &Map, left_out: &BTreeSet<ShardId>) -> Result<(), MapError> {
+    for (node, entry) in &map.nodes {
+        for (shard, _) in entry.unlisted.iter().copied().filter_map(ShardId::of) {
+            if matches!(map.entry(shard), Err(MapError::NoShard(_))) && !left_out.contains(&shard) {
+                return Err(MapError::Unlisted { shard, node: *node });
+            }
+        }
+    }
+    Ok(())
 }
 
 async fn create(to: &Path) -> Result<Arc<NewFolder>, ReplicaError> {

@@ -164,6 +164,7 @@ async fn a_copy_that_the_map_lacks_is_kept_served_reported_and_adopted() {
     assert_eq!(other.shard(SHARD).submit(1).await, Ok(6));
     until(async || holder.troubles() == [(SHARD, Trouble::Unlisted)]).await;
     assert_refused(other.create(SHARD, 1).await, "which the map lacks");
+    assert_refused(other.back_up(cluster.data_dir(NodeId(2)).with_file_name("backup")).await, "which the map lacks");
     holder.recover(SHARD, 1).await.unwrap();
     assert_eq!(other.shard(SHARD).submit(1).await, Ok(7));
     other.delete(SHARD).await.unwrap();
