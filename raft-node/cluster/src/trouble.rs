@@ -140,7 +140,7 @@ impl Trouble {
         match self {
             Trouble::NoCopies => {
                 "Bring the shard back from a backup with `Shards::restore_shard`, or without its data with \
-                 `Shards::begin_empty`."
+                 `Shards::begin_empty`. A copy that a node has set aside may be newer: see `Shards::recover_from_older_copy`."
             }
             Trouble::NoMajority { .. } => {
                 "Start those nodes, check the network, and see the troubles that those nodes list. Only if their copies are \
@@ -151,7 +151,11 @@ impl Trouble {
                  lost for good, `Shards::back_up_local_copies` saves its copies."
             }
             Trouble::NoLeader => "See the troubles that the nodes with its other copies list.",
-            Trouble::Failed(_) | Trouble::DamagedSnapshot(_) => {
+            Trouble::DamagedSnapshot(_) => {
+                "The copy writes a new snapshot by itself. Check the disk, and call `Shards::repair_copy` at this node. If the \
+                 shard has no majority without this copy, call `Shards::move_copy` instead."
+            }
+            Trouble::Failed(_) => {
                 "Fix the cause. Then call `Shards::repair_copy` at this node, which rebuilds the copy from the others. If the \
                  shard has no majority without this copy, restart the node instead."
             }

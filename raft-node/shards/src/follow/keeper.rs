@@ -9,7 +9,7 @@ use raft_node_api::ShardId;
 use raft_node_cluster::trouble::FailureKind;
 use raft_node_replica::groups::failure_kind;
 use raft_node_replica::{Replica, ReplicaError, Replicated};
-use raft_node_runtime::{GroupError, GroupOptions};
+use raft_node_runtime::{GroupError, GroupOptions, Raft};
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::{sleep, timeout};
 
@@ -68,6 +68,21 @@ enum Event {
 fn log_of<A: Replicated>(copy: &Replica<A>) -> HeldLog {
     let state = copy.raft().watch().borrow().clone();
     HeldLog { term: state.term, membership_index: state.membership_index }
+}
+
+/// Ends with the copy. The log may not reach back to an older snapshot, so the state in memory may be the only sound one.
+async fn replace_damaged_snapshot(shard: ShardId, copy: Raft) {
+    let replace = async {
+        copy.metrics().snapshots.damaged().await;
+        let mut retry = Retry::default();
+        while let Err(error) = Box::pin(copy.snapshot()).await {
+            sleep(retry.after("replace the damaged snapshot", Some(shard), &error)).await;
+        }
+    };
+    tokio::select! {
+        () = replace => {}
+        _ = copy.stopped() => {}
+    }
 }
 
 impl<A: Replicated> Keeper<A> {
@@ -315,6 +330,7 @@ impl<A: Replicated> Keeper<A> {
         let copy = opened.inspect_err(|error| {
             copies.set(self.shard, generation, CopyState::Failed(FailureKind::CannotOpen, error.to_string()));
         })?;
+        self.host.spawn(replace_damaged_snapshot(self.shard, copy.raft().clone()));
         crate::route::lead_on(&self.host, self.shard, &copy);
         copies.set(self.shard, generation, CopyState::Open(copy.clone()));
         self.stored.insert(generation);

@@ -1,9 +1,45 @@
 //! A copy whose snapshot is corrupt.
 
 use std::fs;
+use std::path::PathBuf;
+
+use raft_node_runtime::SnapshotPolicy;
 
 use super::*;
 use crate::Trouble;
+
+fn snapshots(cluster: &Cluster, id: NodeId) -> impl Iterator<Item = PathBuf> {
+    let folder = cluster.data_dir(id).join(format!("snapshots/group-{}", SHARD.group(1)));
+    let files = fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().path());
+    files.filter(|path| path.file_name().unwrap().to_string_lossy().starts_with("snapshot-"))
+}
+
+/// Flips a bit in the only snapshot of a node's copy. Returns the file, and what it has now.
+fn damage_snapshot(cluster: &Cluster, id: NodeId) -> (PathBuf, Vec<u8>) {
+    let file = snapshots(cluster, id).next().unwrap();
+    let mut bytes = fs::read(&file).unwrap();
+    *bytes.last_mut().unwrap() ^= 1;
+    fs::write(&file, &bytes).unwrap();
+    (file, bytes)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_only_copy_replaces_its_damaged_snapshot_and_survives_a_restart() {
+    let policy = SnapshotPolicy { keep_entries: 0, keep_bytes: 0, ..SnapshotPolicy::default() };
+    let builder = move |_| builder().scrub(1 << 30, Duration::ZERO).snapshot_policy(policy.clone());
+    let mut cluster = start_with(1, builder).await;
+    let only = node(&cluster, NodeId(1));
+    only.create(SHARD, 1).await.unwrap();
+    assert_eq!(only.shard(SHARD).submit(5).await, Ok(5));
+    let copy = only.local(SHARD).unwrap();
+    let last = copy.raft().snapshot().await.unwrap();
+    until(async || copy.raft().status().await.unwrap().log_start.index == last).await;
+
+    let (damaged, _) = damage_snapshot(&cluster, only.id());
+    until(async || snapshots(&cluster, only.id()).any(|file| file != damaged)).await;
+    let only = cluster.restart(only.id()).await.unwrap();
+    assert_eq!(only.shard(SHARD).query(()).await, Ok(5));
+}
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_damaged_snapshot_is_reported_and_its_remedy_works() {
@@ -16,12 +52,7 @@ async fn a_damaged_snapshot_is_reported_and_its_remedy_works() {
     copy.ready().await.unwrap();
     copy.raft().snapshot().await.unwrap();
 
-    let snapshots = cluster.data_dir(first.id()).join(format!("snapshots/group-{}", SHARD.group(1)));
-    let mut files = fs::read_dir(snapshots).unwrap().map(|entry| entry.unwrap().path());
-    let file = files.find(|path| path.file_name().unwrap().to_string_lossy().starts_with("snapshot-")).unwrap();
-    let mut bytes = fs::read(&file).unwrap();
-    *bytes.last_mut().unwrap() ^= 1;
-    fs::write(&file, &bytes).unwrap();
+    let (file, bytes) = damage_snapshot(&cluster, first.id());
     let is_damage = |found: &(ShardId, Trouble)| matches!(found, (SHARD, Trouble::DamagedSnapshot(_)));
     until(async || first.troubles().iter().any(is_damage)).await;
     assert!(first.troubles().iter().any(|found| is_damage(found) && found.1.remedy().contains("repair_copy")));
