@@ -91,6 +91,9 @@ impl<'a> Loss<'a> {
         self.kill_victims()?;
         let start_victims = || self.victims.iter().try_for_each(|id| nodes.start(*id));
         let was_interrupted = self.interrupt_recoveries(extras, &mut dice, start_victims).await?;
+        // A new generation may still wait in the home group's log for a majority. This command, which changes nothing,
+        // comes after it there; a read could overtake it.
+        self.order(Order::Undrain(self.bystander)).await?;
         // Where the map has not got the new generation, the old one goes on. The survivor may still be down.
         let map: Map = nodes.insist(self.bystander, Order::Map).await?;
         let unchanged = extras.iter().filter(|extra| map.generations[&extra.shard] == 1);
