@@ -4,7 +4,7 @@
 mod folder;
 mod waiting;
 
-mod scratch;
+pub(crate) mod scratch;
 mod survey;
 
 mod renewal;

@@ -131,6 +131,10 @@ impl<A: Replicated> Shards<A> {
         let wanted = placement::choose(map, shard, copies, &own, &down)?;
         let after = map.shards.get(&shard).map(|entry| entry.generation);
         let generation = self.host.reserve_generation().await?;
+        // Another call may have finished during the survey. Its copy here must not be closed in vain.
+        if let Some(entry) = self.host.map().shards.get(&shard).filter(|entry| Some(entry.generation) != after) {
+            return Err(MapError::Superseded { shard, generation: entry.generation }.into());
+        }
         let from = format!("{seed:?}");
         self.renew(Renewal { shard, after, generation, seed, wanted, survey: Some(survey) }).await??;
         tracing::warn!(shard = shard.0, generation, from, "the shard goes on in a new generation");

@@ -15,7 +15,7 @@ use super::waiting::{blocking, failed};
 use crate::host::Host;
 
 /// The sole right to the temporary folder.
-pub(super) struct Scratch<A> {
+pub(crate) struct Scratch<A> {
     host: Arc<Host<A>>,
     shard: ShardId,
 }
@@ -35,7 +35,7 @@ pub(super) async fn detached<A: Replicated, T: Send + 'static>(
 }
 
 /// Lends `work` the temporary folder for a `shard`, and empties the folder afterwards.
-pub(super) async fn with_scratch<A: Replicated, T: Send + 'static, F>(
+pub(crate) async fn with_scratch<A: Replicated, T: Send + 'static, F>(
     host: &Arc<Host<A>>,
     shard: ShardId,
     work: impl FnOnce(Scratch<A>) -> F + Send + 'static,
@@ -65,9 +65,11 @@ impl<A: Replicated> Scratch<A> {
     }
 
     /// Writes this node's copy of a `generation`, with its whole log, to the file `to`. The caller holds the shard.
-    pub(super) async fn save_copy(&self, generation: u32, to: &Path) -> Result<Backup, ReplicaError> {
+    pub(crate) async fn save_copy(&self, generation: u32, to: &Path) -> Result<Backup, ReplicaError> {
         let Scratch { host, shard } = self;
         let copy = shard.group(generation);
+        // The copy may have been deleted since it was chosen. To open its application would make its folder anew.
+        host.groups.node().stored_log(copy).await.map_err(failed(*shard))?;
         let scratch = host.groups.machine(group(), (host.open)(*shard)).await.map_err(failed(*shard))?;
         let machine = host.groups.machine(copy, (host.open)(*shard)).await.map_err(failed(*shard))?;
         host.groups.node().back_up_stopped_group(copy, machine, scratch, to).await.map_err(failed(*shard))

@@ -8,6 +8,7 @@ use raft_node_replica::Replica;
 use super::*;
 use crate::Trouble;
 use crate::map::Command;
+use crate::operation::scratch::{Scratch, with_scratch};
 
 /// Holds up one opening of an application.
 #[derive(Clone, Default)]
@@ -183,6 +184,21 @@ async fn a_recovery_after_one_that_has_never_served_compares_the_copies_that_wer
     assert_refused(behind.recover(SHARD, 2).await, "node 1 has the best copy");
     best.recover(SHARD, 2).await.unwrap();
     assert_eq!(behind.shard(SHARD).submit(0).await, Ok(2));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_recovery_that_another_has_overtaken_leaves_no_files() {
+    let cluster = start(1).await;
+    let only = node(&cluster, NodeId(1));
+    only.create(SHARD, 1).await.unwrap();
+    let held = only.follower.hold(SHARD).await.unwrap();
+    // As `discard_older_copies` does after the other recovery.
+    only.host.delete_for_good(SHARD.group(1)).await.unwrap();
+    let backup = cluster.data_dir(only.id()).with_file_name("backup");
+    let save = |scratch: Scratch<Counter>| async move { scratch.save_copy(1, &backup).await };
+    assert!(with_scratch(&only.host, SHARD, save).await.is_err());
+    assert!(!only.host.groups.folder(SHARD.group(1)).exists());
+    drop(held);
 }
 
 #[tokio::test(flavor = "multi_thread")]
