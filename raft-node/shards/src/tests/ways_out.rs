@@ -352,7 +352,11 @@ async fn a_shard_without_a_majority_does_not_keep_a_replaced_node_from_the_other
         assert_eq!(left.shard(shard).submit(1).await, Ok(1));
     }
     let successor = cluster.wipe(lost).await.unwrap();
-    let has_rejoined = |copy: Replica<Counter>| copy.raft().watch().borrow().identity != 0;
+    let has_rejoined = |copy: Replica<Counter>| {
+        let state = copy.raft().watch().borrow().clone();
+        // A joint configuration still needs both other voters.
+        state.identity != 0 && !state.membership.is_joint() && state.is_membership_committed
+    };
     until(async || successor.local(sound).is_some_and(has_rejoined)).await;
 
     // Now the two nodes need each other: in the sound shard, in a new one, and in the home group.
