@@ -31,7 +31,7 @@ const FAMILY: [u8; 2] = *b"\xf5r";
 
 /// Most levels of lists, maps, structs and variants in a client's value. Each level takes stack on every node.
 const DEEPEST: usize = 100;
-/// Longest query, in bytes. A node's port takes no longer one.
+/// Longest query, in bytes. A node's port refuses a longer one.
 const QUERY_BYTES: usize = 64 << 10;
 /// Longest reply to a command, in bytes. With its framing, it fits into the longest response that a client takes.
 const REPLY_BYTES: usize = (64 << 20) - 64;

@@ -42,7 +42,7 @@ impl Facts {
         !self.lost.contains(&node) && !self.removed.contains(&node)
     }
 
-    /// The remedy for a trouble of `shard` that `node` lists, if it needs more than patience. `is_any_down` says whether
+    /// The remedy for a trouble of `shard` that `node` lists, unless waiting is enough. `is_any_down` says whether
     /// an [intact](Self::is_intact) node does not run.
     pub(super) fn remedy(&self, node: u64, shard: u32, trouble: &TroubleKind, is_any_down: bool) -> Option<Remedy> {
         use TroubleKind::{NoCopies, NoMajority, NoMap, SetAside, StuckMove, TooFewCopies};
