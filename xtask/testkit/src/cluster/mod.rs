@@ -5,20 +5,18 @@ use std::fs;
 use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitStatus};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use raft_core::NodeId;
 use raft_net::TlsIdentity;
 use raft_net::pki::CertificateAuthority;
-use raft_node::client::{Client, ClientConfig};
+use raft_node_client::{Client, ClientConfig};
 use xtask_cluster::{Injection, Signal, Syncs, Tracer, free_address, free_addresses};
 
-const CLUSTER: &str = "test";
-/// Time limit for whatever usually takes a second. The machine may be busy with other things.
-const PATIENCE: Duration = Duration::from_secs(30);
+use crate::{CLUSTER, TIMEOUT, eventually, eventually_blocking};
 
 /// A cluster of nodes, each a process.
-pub(crate) struct Cluster {
+pub struct Cluster {
     nodes: xtask_cluster::Cluster,
     tls: TlsIdentity,
     /// The client of [`Cluster::leader`] and the like, with a short timeout.
@@ -29,12 +27,12 @@ pub(crate) struct Cluster {
 
 impl Cluster {
     /// Starts `count` nodes, numbered from 1, and waits for a leader.
-    pub(crate) async fn start(count: u64) -> Cluster {
+    pub async fn start(count: u64) -> Cluster {
         Cluster::start_with(count, "").await
     }
 
     /// As [`Cluster::start`], with more lines at the end of every node's configuration file.
-    pub(crate) async fn start_with(count: u64, more: &str) -> Cluster {
+    pub async fn start_with(count: u64, more: &str) -> Cluster {
         let mut cluster = Cluster::prepare(count, more);
         for id in cluster.ids() {
             cluster.spawn(id);
@@ -44,18 +42,18 @@ impl Cluster {
     }
 
     /// Writes certificates and configuration files, but starts nothing.
-    pub(crate) fn prepare(count: u64, more: &str) -> Cluster {
+    pub fn prepare(count: u64, more: &str) -> Cluster {
         Cluster::prepare_to_grow(count, count, more)
     }
 
     /// As [`Cluster::prepare`], for a cluster that begins with the first `founders` nodes. The others are to be added
     /// later.
-    pub(crate) fn prepare_to_grow(founders: u64, count: u64, more: &str) -> Cluster {
+    pub fn prepare_to_grow(founders: u64, count: u64, more: &str) -> Cluster {
         Cluster::prepare_founded_by(1..=founders, count, more)
     }
 
     /// As [`Cluster::prepare`], for a cluster that begins with these nodes. The others know nobody but themselves.
-    pub(crate) fn prepare_founded_by(founders: RangeInclusive<u64>, count: u64, more: &str) -> Cluster {
+    pub fn prepare_founded_by(founders: RangeInclusive<u64>, count: u64, more: &str) -> Cluster {
         let dir = tempfile::tempdir().expect("a temporary directory");
         let addresses = free_addresses(count).expect("free ports");
         let nodes = xtask_cluster::Cluster::create(dir.path(), program().get_program().as_ref(), CLUSTER, addresses);
@@ -76,47 +74,43 @@ impl Cluster {
     }
 
     /// The folder with everything: `node-N.toml`, `node-N.data`, `node-N.log`, `client.toml`, `certs`.
-    pub(crate) fn dir(&self) -> &Path {
+    pub fn dir(&self) -> &Path {
         self.nodes.dir()
     }
 
     /// All nodes, running or not.
-    pub(crate) fn ids(&self) -> Vec<NodeId> {
+    pub fn ids(&self) -> Vec<NodeId> {
         self.nodes.addresses.keys().copied().map(NodeId).collect()
     }
 
     /// A client of all nodes.
-    pub(crate) fn client(&self) -> Client {
+    pub fn client(&self) -> Client {
         self.client_with(|_| {})
     }
 
     /// Transfers leadership to a node. If it does not take over in time, perhaps because of a busy disk, it is asked
     /// again.
-    pub(crate) async fn lead(&self, client: &Client, id: NodeId) {
-        let start = Instant::now();
-        loop {
-            let outcome = client.transfer_leadership(Some(id)).await;
-            if matches!(outcome, Ok(leader) if leader == id) {
-                return;
-            }
-            assert!(start.elapsed() < PATIENCE, "node {id} does not take over: {outcome:?}");
-            tokio::time::sleep(Duration::from_millis(20)).await;
-        }
+    pub async fn lead(&self, client: &Client, id: NodeId) {
+        eventually("the node takes over", async || match client.transfer_leadership(Some(id)).await {
+            Ok(leader) if leader == id => Ok(()),
+            other => Err(other),
+        })
+        .await;
     }
 
     /// A client with other settings.
-    pub(crate) fn client_with(&self, change: impl FnOnce(&mut ClientConfig)) -> Client {
+    pub fn client_with(&self, change: impl FnOnce(&mut ClientConfig)) -> Client {
         client(&self.nodes, &self.tls, change)
     }
 
     /// Where a node listens.
-    pub(crate) fn address(&self, id: NodeId) -> String {
+    pub fn address(&self, id: NodeId) -> String {
         self.nodes.addresses[&id.0].to_string()
     }
 
     /// Gives nodes that do not run new ports. The configuration files of `informed` nodes and of the clients are
     /// updated, those of other nodes are not.
-    pub(crate) fn relocate(&mut self, moved: &[NodeId], informed: &[NodeId]) {
+    pub fn relocate(&mut self, moved: &[NodeId], informed: &[NodeId]) {
         let files: Vec<PathBuf> =
             informed.iter().map(|id| self.file(*id, "toml")).chain([self.dir().join("client.toml")]).collect();
         for id in moved {
@@ -131,29 +125,29 @@ impl Cluster {
     }
 
     /// Adds a line to the `[node]` section of a node's configuration file.
-    pub(crate) fn set(&self, id: NodeId, line: &str) {
+    pub fn set(&self, id: NodeId, line: &str) {
         let file = self.file(id, "toml");
         let text = fs::read_to_string(&file).expect("it is there");
         fs::write(&file, text.replace("[node]\n", &format!("[node]\n{line}\n"))).expect("writable");
     }
 
     /// Lets a node begin a cluster at its next start, without the founders that do not answer.
-    pub(crate) fn ask_for_cluster(&self, id: NodeId) {
+    pub fn ask_for_cluster(&self, id: NodeId) {
         self.nodes.ask_for_cluster(id.0).expect("writable");
     }
 
     /// Empties the data directory of a node that does not run, as if its disk had been replaced.
-    pub(crate) fn wipe(&self, id: NodeId) {
+    pub fn wipe(&self, id: NodeId) {
         fs::remove_dir_all(self.file(id, "data")).expect("it can be removed");
     }
 
     /// What a node has logged so far.
-    pub(crate) fn log(&self, id: NodeId) -> String {
+    pub fn log(&self, id: NodeId) -> String {
         self.nodes.log(id.0).unwrap_or_default()
     }
 
     /// Replaces a node's certificate and key by new ones with this validity.
-    pub(crate) fn certify(&self, id: NodeId, validity: Duration) {
+    pub fn certify(&self, id: NodeId, validity: Duration) {
         // The program counts the validity in days.
         let ([_, ca_cert, ca_key], [_, cert, key]) =
             (self.nodes.certificate("ca"), self.nodes.certificate(&format!("node-{id}")));
@@ -162,42 +156,37 @@ impl Cluster {
     }
 
     /// The clients' certificate.
-    pub(crate) fn tls(&self) -> &TlsIdentity {
+    pub fn tls(&self) -> &TlsIdentity {
         &self.tls
     }
 
     /// Waits until a majority agrees on a leader. Returns its id.
-    pub(crate) async fn leader(&self) -> NodeId {
-        let start = Instant::now();
-        while start.elapsed() < PATIENCE {
+    pub async fn leader(&self) -> NodeId {
+        eventually("a majority agrees on a leader", async || {
             let answers = self.observer.status_of_all().await;
             let known: Vec<_> = answers.values().flatten().collect();
-            let newest = known.iter().map(|status| status.term).max().unwrap_or(0);
-            let leads = known.iter().find(|status| status.role == "leader" && status.term == newest);
-            if let Some(leader) = leads
-                && known.iter().filter(|status| status.leader == Some(leader.node)).count() > leader.members.len() / 2
-            {
-                return leader.node;
-            }
-            tokio::time::sleep(Duration::from_millis(20)).await;
-        }
-        panic!("no leader within {PATIENCE:?}");
+            let newest = known.iter().map(|status| status.term).max()?;
+            let leader = known.iter().find(|status| status.role == "leader" && status.term == newest)?;
+            let followers = known.iter().filter(|status| status.leader == Some(leader.node)).count();
+            (followers > leader.members.len() / 2).then_some(leader.node)
+        })
+        .await
     }
 
     /// `kill -9`.
-    pub(crate) fn kill(&mut self, id: NodeId) {
+    pub fn kill(&mut self, id: NodeId) {
         assert!(self.nodes.pid(id.0).is_some(), "node {id} does not run");
         self.nodes.kill(id.0).expect("it can be killed");
     }
 
     /// SIGTERM; waits for the orderly end.
-    pub(crate) fn terminate(&mut self, id: NodeId) -> ExitStatus {
+    pub fn terminate(&mut self, id: NodeId) -> ExitStatus {
         self.signal(id, Signal::TERM);
         self.ended(id)
     }
 
     /// Sends SIGTERM and SIGINT so that the node finds both at once. Waits for its end.
-    pub(crate) fn insist(&mut self, id: NodeId) -> ExitStatus {
+    pub fn insist(&mut self, id: NodeId) -> ExitStatus {
         self.pause(id);
         self.signal(id, Signal::TERM);
         self.signal(id, Signal::INT);
@@ -206,55 +195,49 @@ impl Cluster {
     }
 
     /// Waits until a node has ended.
-    pub(crate) fn ended(&mut self, id: NodeId) -> ExitStatus {
-        let ended = self.nodes.wait(id.0, PATIENCE).expect("it can be waited for");
+    pub fn ended(&mut self, id: NodeId) -> ExitStatus {
+        let ended = self.nodes.wait(id.0, TIMEOUT).expect("it can be waited for");
         ended.unwrap_or_else(|| panic!("node {id} does not end")).status
     }
 
     /// Starts a node that was killed or terminated, and waits until it answers.
-    pub(crate) async fn restart(&mut self, id: NodeId) {
+    pub async fn restart(&mut self, id: NodeId) {
         self.spawn(id);
-        let start = Instant::now();
-        while let Err(error) = self.observer.status(id).await {
-            assert!(start.elapsed() < PATIENCE, "node {id} does not come back: {error}");
-            tokio::time::sleep(Duration::from_millis(10)).await;
-        }
+        eventually("the node comes back", async || self.observer.status(id).await).await;
     }
 
     /// Sends SIGSTOP, and waits until all threads have stopped. When it is resumed, the process goes on where it was.
-    pub(crate) fn pause(&mut self, id: NodeId) {
+    pub fn pause(&mut self, id: NodeId) {
         self.signal(id, Signal::STOP);
         // The signal goes to one of its threads, and until that has had its turn the others go on.
         let tasks = PathBuf::from(format!("/proc/{}/task", self.pid(id)));
-        let start = Instant::now();
-        while !fs::read_dir(&tasks).is_ok_and(|tasks| tasks.flatten().all(|task| is_stopped(&task.path()))) {
-            assert!(start.elapsed() < PATIENCE, "node {id} cannot be paused");
-            std::thread::sleep(Duration::from_millis(1));
-        }
+        eventually_blocking("the node is paused", || {
+            fs::read_dir(&tasks).is_ok_and(|tasks| tasks.flatten().all(|task| is_stopped(&task.path())))
+        });
     }
 
     /// Lets a paused process go on.
-    pub(crate) fn resume(&mut self, id: NodeId) {
+    pub fn resume(&mut self, id: NodeId) {
         self.signal(id, Signal::CONT);
     }
 
     /// Process id of a running node.
-    pub(crate) fn pid(&self, id: NodeId) -> u32 {
+    pub fn pid(&self, id: NodeId) -> u32 {
         self.nodes.pid(id.0).expect("it runs")
     }
 
     /// Starts a node without waiting for it.
-    pub(crate) fn spawn(&mut self, id: NodeId) {
+    pub fn spawn(&mut self, id: NodeId) {
         self.nodes.start(id.0, &[]).expect("it starts");
     }
 
     /// As [`Cluster::spawn`], with `--join`: the node joins, whatever its configuration file says.
-    pub(crate) fn spawn_joining(&mut self, id: NodeId) {
+    pub fn spawn_joining(&mut self, id: NodeId) {
         self.nodes.start(id.0, &["--join"]).expect("it starts");
     }
 
     /// As [`Cluster::spawn`], but the reader of the log is gone: every write to it fails.
-    pub(crate) fn spawn_with_broken_log(&mut self, id: NodeId) {
+    pub fn spawn_with_broken_log(&mut self, id: NodeId) {
         let (reader, writer) = std::io::pipe().expect("a pipe");
         drop(reader);
         self.spawn_with(id, None, |serve| serve.stderr(writer));
@@ -262,19 +245,19 @@ impl Cluster {
 
     /// As [`Cluster::spawn`], but the log is a pipe that nobody reads, at level `trace`. Once it is full, writing
     /// blocks.
-    pub(crate) fn spawn_with_log_that_is_not_read(&mut self, id: NodeId) -> std::io::PipeReader {
+    pub fn spawn_with_log_that_is_not_read(&mut self, id: NodeId) -> std::io::PipeReader {
         let (reader, writer) = std::io::pipe().expect("a pipe");
         self.spawn_with(id, None, |serve| serve.args(["--log-level", "trace"]).stderr(writer));
         reader
     }
 
     /// As [`Cluster::spawn`], but `wrapper` is run, with the program and its arguments behind its own.
-    pub(crate) fn spawn_in(&mut self, id: NodeId, wrapper: &Command) {
+    pub fn spawn_in(&mut self, id: NodeId, wrapper: &Command) {
         self.spawn_with(id, Some(wrapper), |serve| serve);
     }
 
     /// Delays each sync of a running node's log, until the result is dropped.
-    pub(crate) fn slow_down_log(&self, id: NodeId, delay: Duration) -> Tracer {
+    pub fn slow_down_log(&self, id: NodeId, delay: Duration) -> Tracer {
         let tracer = self.nodes.trace(id.0, Syncs::Writer, Injection::Delay(delay));
         tracer.and_then(Tracer::attached).expect("strace attaches")
     }
@@ -284,13 +267,14 @@ impl Cluster {
         self.nodes.spawn(id.0, change(&mut serve)).expect("it starts");
     }
 
-    pub(crate) fn file(&self, id: NodeId, extension: &str) -> PathBuf {
+    /// A file of a node: `node-N.toml`, `node-N.data` or `node-N.log`.
+    pub fn file(&self, id: NodeId, extension: &str) -> PathBuf {
         self.nodes.file(id.0, extension)
     }
 
     /// Runs a command of the program with the client's file, or with that of a node. Returns its exit code, and all that
     /// it has printed.
-    pub(crate) fn run(&self, node: Option<NodeId>, words: &[&str]) -> (i32, String) {
+    pub fn run(&self, node: Option<NodeId>, words: &[&str]) -> (i32, String) {
         let config = node.map_or_else(|| "client.toml".into(), |id| self.file(id, "toml"));
         let output = program().current_dir(self.dir()).args(words).arg("--config").arg(config).output();
         let output = output.expect("the program starts");
@@ -301,13 +285,14 @@ impl Cluster {
     }
 
     /// A client command of the program, to be completed and run.
-    pub(crate) fn command(&self, name: &str) -> Command {
+    pub fn command(&self, name: &str) -> Command {
         let mut command = program();
         command.arg(name).arg("--config").arg(self.dir().join("client.toml"));
         command
     }
 
-    pub(crate) fn signal(&mut self, id: NodeId, signal: Signal) {
+    /// Sends a signal to a running node.
+    pub fn signal(&mut self, id: NodeId, signal: Signal) {
         self.nodes.signal(id.0, signal).expect("it runs");
     }
 }
@@ -321,27 +306,18 @@ impl Drop for Cluster {
 }
 
 /// The program under test: `RAFT_TEST_PROGRAM`, a release build perhaps, or the one that was built with the tests.
-pub(crate) fn program() -> Command {
-    let program = std::env::var_os("RAFT_TEST_PROGRAM").unwrap_or_else(|| env!("CARGO_BIN_EXE_raft-node").into());
+pub fn program() -> Command {
+    let program = ["RAFT_TEST_PROGRAM", "CARGO_BIN_EXE_raft-node"].into_iter().find_map(std::env::var_os);
+    let program = program.expect("cargo names the program to the tests of `raft-node`");
     let mut command = Command::new(program);
     command.env_remove("RAFT_CLIENT_CONFIG").env_remove("RUST_LOG");
     command
-}
-
-/// How often a test repeats something: `long` times if `RAFT_TEST_LONG` is set, as by `cargo xtask test --long`.
-pub(crate) fn rounds(short: u64, long: u64) -> u64 {
-    if std::env::var_os("RAFT_TEST_LONG").is_some() { long } else { short }
 }
 
 /// Whether a thread is stopped, by its status in `/proc`.
 fn is_stopped(task: &Path) -> bool {
     let stat = fs::read_to_string(task.join("stat")).unwrap_or_default();
     stat.rsplit_once(") ").is_some_and(|(_, rest)| rest.starts_with(['T', 't']))
-}
-
-/// A UDP port that nobody takes while its node is down.
-pub(crate) fn free_port() -> u16 {
-    free_address().expect("a free port").port()
 }
 
 fn client(nodes: &xtask_cluster::Cluster, tls: &TlsIdentity, change: impl FnOnce(&mut ClientConfig)) -> Client {

@@ -4,29 +4,26 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use raft_net::Transport;
 use tokio::net::UdpSocket;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until};
 
-use crate::support::Node;
-
 /// Passes packets between a node and the one that dials it, until it is dropped. Its queue has no limit.
-pub(crate) struct Relay {
+pub struct Relay {
     /// To be dialled in place of the node.
-    pub(crate) address: SocketAddr,
+    pub address: SocketAddr,
     _tasks: JoinSet<()>,
 }
 
 impl Relay {
     /// Each packet takes `one_way`. Those to the `node` also queue, and take `per_byte`.
-    pub(crate) async fn start(node: SocketAddr, one_way: Duration, per_byte: Duration) -> Relay {
+    pub async fn start(node: SocketAddr, one_way: Duration, per_byte: Duration) -> Relay {
         Relay::losing(0, node, one_way, per_byte).await
     }
 
     /// Like [`start`](Self::start), but the `first` packets are lost, as if the node did not run yet.
-    pub(crate) async fn losing(mut first: usize, node: SocketAddr, one_way: Duration, per_byte: Duration) -> Relay {
+    pub async fn losing(mut first: usize, node: SocketAddr, one_way: Duration, per_byte: Duration) -> Relay {
         let is_lost = move |_| {
             let is_lost = first > 0;
             first = first.saturating_sub(1);
@@ -36,7 +33,7 @@ impl Relay {
     }
 
     /// Relays at `socket`. `is_lost` is asked for each packet, and told whether that goes to the node.
-    pub(crate) fn at(
+    pub fn at(
         socket: UdpSocket,
         node: SocketAddr,
         one_way: Duration,
@@ -68,16 +65,6 @@ impl Relay {
             }
         });
         Relay { address, _tasks: tasks }
-    }
-
-    /// Connects two nodes through a relay. `one` must have the lower id, and so dials.
-    pub(crate) async fn between(one: &mut Node, two: &mut Node, one_way: Duration, per_byte: Duration) -> Relay {
-        let relay = Relay::start(two.address, one_way, per_byte).await;
-        two.transport.set_peers(&[(one.id, one.address.to_string())].into());
-        one.transport.set_peers(&[(two.id, relay.address.to_string())].into());
-        one.link_reset(two.id).await;
-        two.link_reset(one.id).await;
-        relay
     }
 }
 

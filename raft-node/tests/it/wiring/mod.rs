@@ -1,0 +1,1 @@
+//! One quick test with real processes for each way in which the parts of the server are connected.

@@ -1,0 +1,1 @@
+//! Applications for a `Replica` and for `Shards`.

@@ -1,0 +1,1 @@
+//! Clients of etcd's API.

@@ -1,0 +1,1 @@
+//! State machines for the lower layer of the library.
