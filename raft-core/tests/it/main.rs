@@ -3,7 +3,6 @@
 mod bad_input;
 mod batches;
 mod conflicts;
-mod corpus;
 #[path = "../../examples/counter.rs"]
 mod counter;
 mod driving;

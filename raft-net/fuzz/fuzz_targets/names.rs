@@ -1,6 +1,4 @@
 #![no_main]
-#[path = "../../tests/it/frugal.rs"]
-mod frugal;
 libfuzzer_sys::fuzz_target!(|data: &[u8]| {
-    frugal::frugal(data, raft_net::fuzzing::names);
+    testkit::with_memory_limit!(raft_net::fuzzing::names, data);
 });

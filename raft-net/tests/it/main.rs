@@ -5,11 +5,8 @@ mod bridge;
 mod certificates;
 mod client;
 mod cluster;
-#[path = "../../../raft-core/tests/it/corpus.rs"]
-mod corpus;
 mod distance;
 mod founding;
-mod frugal;
 mod fuzz;
 mod golden;
 mod hostile;

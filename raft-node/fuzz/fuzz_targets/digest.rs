@@ -1,6 +1,4 @@
 #![no_main]
-#[path = "../../../raft-net/tests/it/frugal.rs"]
-mod frugal;
 libfuzzer_sys::fuzz_target!(|data: &[u8]| {
-    frugal::frugal(data, raft_node::fuzzing::digest);
+    testkit::with_memory_limit!(raft_node::fuzzing::digest, data);
 });

@@ -2,8 +2,6 @@
 
 mod conformance;
 mod copies;
-#[path = "../../../raft-core/tests/it/corpus.rs"]
-mod corpus;
 mod damage;
 mod deletion;
 mod differential;

@@ -1,15 +1,15 @@
-//! The fuzz targets as tests.
+//! The fuzz targets on mutations of their corpora, and on random bytes.
 
-use raft_core::fuzzing::{self, Reached};
+use raft_core::fuzzing::{self, Reached, TARGETS};
 use raft_core::sim::schedule::Dice;
+use testkit::fuzzing::mutate_corpus;
 
-use crate::corpus;
+use super::PACKAGE;
 
 #[test]
 fn every_target_holds_near_its_corpus() {
-    corpus::complete(env!("CARGO_MANIFEST_DIR"), fuzzing::TARGETS.iter().map(|target| target.name));
-    for target in fuzzing::TARGETS {
-        corpus::check(env!("CARGO_MANIFEST_DIR"), target.name, 3000, 10, target.run);
+    for target in TARGETS {
+        mutate_corpus(PACKAGE, target.name, 3000, target.run);
     }
 }
 
