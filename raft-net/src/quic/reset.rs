@@ -11,10 +11,10 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use aws_lc_rs::hmac;
 use quinn::{ConnectionId, ConnectionIdGenerator, EndpointConfig};
 use quinn_proto::InvalidCid;
 use rand::Rng;
-use ring::hmac;
 
 use crate::tls::pki::{PkiError, write_file};
 

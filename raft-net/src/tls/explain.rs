@@ -69,7 +69,8 @@ pub(crate) fn out_of_date(is_early: bool, bound: u64, clock: &str, now: u64) -> 
 
 /// What a verifier has found wrong with the form or the signature of a certificate, which is "it".
 pub(crate) fn malformed(error: &CertificateError) -> String {
-    const SIGNATURES: &str = "sign with SHA-256 or SHA-384, and a CA key of P-256, P-384, Ed25519 or RSA";
+    const SIGNATURES: &str =
+        "sign with SHA-256, SHA-384 or SHA-512, and a CA key of P-256, P-384, P-521, Ed25519 or RSA";
     match error {
         CertificateError::Expired => "its validity ends before it begins".to_owned(),
         CertificateError::BadSignature => {
@@ -103,8 +104,7 @@ pub(crate) fn date(seconds: u64) -> String {
 }
 
 /// Algorithms that tools offer and that cannot be used here, by their encoded object identifiers.
-const UNSUPPORTED: [(&[u8], &str); 17] = [
-    (b"\x06\x05\x2b\x81\x04\x00\x23", "the curve P-521"),
+const UNSUPPORTED: [(&[u8], &str); 15] = [
     (b"\x06\x05\x2b\x81\x04\x00\x21", "the curve P-224"),
     (b"\x06\x05\x2b\x81\x04\x00\x0a", "the curve secp256k1"),
     (b"\x06\x09\x2b\x24\x03\x03\x02\x08", "a Brainpool curve"),
@@ -115,7 +115,6 @@ const UNSUPPORTED: [(&[u8], &str); 17] = [
     (b"\x06\x09\x60\x86\x48\x01\x65\x03\x04\x03\x02", "DSA"),
     (b"\x06\x07\x2a\x86\x48\xce\x3d\x04\x01", "ECDSA with SHA-1"),
     (b"\x06\x08\x2a\x86\x48\xce\x3d\x04\x03\x01", "ECDSA with SHA-224"),
-    (b"\x06\x08\x2a\x86\x48\xce\x3d\x04\x03\x04", "ECDSA with SHA-512"),
     (b"\x06\x09\x2a\x86\x48\x86\xf7\x0d\x01\x01\x04", "RSA with MD5"),
     (b"\x06\x09\x2a\x86\x48\x86\xf7\x0d\x01\x01\x05", "RSA with SHA-1"),
     (b"\x06\x09\x2a\x86\x48\x86\xf7\x0d\x01\x01\x0e", "RSA with SHA-224"),

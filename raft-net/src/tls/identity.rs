@@ -10,7 +10,6 @@ use quinn::crypto::rustls::{QuicClientConfig, QuicServerConfig};
 use raft_core::NodeId;
 use rustls::client::WebPkiServerVerifier;
 use rustls::client::danger::ServerCertVerifier;
-use rustls::crypto::{CryptoProvider, ring};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
 use rustls::server::danger::ClientCertVerifier;
 use rustls::server::{ParsedCertificate, ResolvesServerCert, WebPkiClientVerifier};
@@ -19,6 +18,7 @@ use rustls::{CertificateError, RootCertStore};
 use x509_parser::prelude::{FromDer, X509Certificate};
 
 use crate::text::harmless;
+use crate::tls::algorithms::provider;
 use crate::tls::any_name::AnyName;
 use crate::tls::authority;
 use crate::tls::explain::{malformed, out_of_date};
@@ -511,16 +511,6 @@ pub(super) fn authorities(ca: &Source) -> Result<(Vec<CertificateDer<'static>>, 
         roots.add(authority.clone()).map_err(unfit)?;
     }
     Ok((authorities, roots))
-}
-
-/// The `ring` provider, with AES-128-GCM first: it costs a quarter less than AES-256 and is as good for this purpose.
-pub(crate) fn provider() -> CryptoProvider {
-    // Since 0.23.48 rustls deprecates this for its lack of post-quantum algorithms. Its other provider, which has them, is
-    // much C to build. Not `expect`: older versions do not warn.
-    #[allow(deprecated)]
-    let mut provider = ring::default_provider();
-    provider.cipher_suites.sort_by_key(|suite| suite.suite() != rustls::CipherSuite::TLS13_AES_128_GCM_SHA256);
-    provider
 }
 
 fn no_initial_suite() -> TlsError {

@@ -1,5 +1,6 @@
 //! Certificates and keys: the names in them, and how they are made, read and checked.
 
+mod algorithms;
 mod any_name;
 mod authority;
 pub(crate) mod explain;

@@ -6,8 +6,8 @@
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use serde::{Deserialize, Serialize};
 
+use crate::tls::algorithms::provider;
 use crate::tls::filter::parse;
-use crate::tls::identity::provider;
 
 /// A certificate, and the intermediate ones behind it.
 pub(crate) type Chain = Vec<CertificateDer<'static>>;

@@ -12,8 +12,9 @@ use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use x509_parser::der_parser::parse_der;
 use x509_parser::prelude::{CertificateRevocationList, FromDer, X509Certificate, X509CertificationRequest};
 
+use crate::tls::algorithms::provider;
 use crate::tls::explain::{contains, unsupported};
-use crate::tls::identity::{TlsError, provider};
+use crate::tls::identity::TlsError;
 
 /// Longest file that is read, in bytes. A bundle of all public authorities has a few hundred KiB.
 const MAX_FILE: u64 = 16 << 20;
@@ -283,17 +284,15 @@ fn der_objects(mut bytes: &[u8]) -> Vec<DerObject<'_>> {
 
 /// Why the TLS library cannot sign with this key.
 fn key_fault(der: &[u8]) -> String {
-    const SUPPORTED: &str = "use the curve P-256 or P-384, Ed25519, or RSA with 2048, 3072 or 4096 bits";
+    const SUPPORTED: &str = "use the curve P-256, P-384 or P-521, Ed25519, or RSA with 2048 to 8192 bits";
     if parse_der(der).is_err() {
         "it holds a damaged key: has a line been lost or changed?".to_owned()
     } else if let Some(algorithm) = unsupported(der) {
         format!("the key uses {algorithm}, which is not supported: {SUPPORTED}")
-    } else if let Some(bits) = rsa_bits(der).filter(|bits| ![2048, 3072, 4096].contains(bits)) {
+    } else if let Some(bits) = rsa_bits(der).filter(|bits| !(2048..=8192).contains(bits)) {
         format!("an RSA key of {bits} bits is not supported: {SUPPORTED}")
     } else {
-        format!(
-            "the key is damaged, lacks its uncompressed public key, or has an unsupported type or curve: {SUPPORTED}"
-        )
+        format!("the key is damaged, or has an unsupported type or curve: {SUPPORTED}")
     }
 }
 

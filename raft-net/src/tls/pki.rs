@@ -4,6 +4,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 use std::{fmt, fs, io};
 
+use aws_lc_rs::digest::{SHA256, digest};
 use raft_core::NodeId;
 use rcgen::{
     BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair, KeyUsagePurpose,
@@ -15,8 +16,9 @@ use time::OffsetDateTime;
 use x509_parser::prelude::{FromDer, X509Certificate};
 
 use crate::durable;
+use crate::tls::algorithms::{generate_key, provider};
 use crate::tls::authority;
-use crate::tls::identity::{TlsError, TlsIdentity, provider};
+use crate::tls::identity::{TlsError, TlsIdentity};
 use crate::tls::names::{CertifiedName, NameError, PeerIdentity};
 use crate::tls::pem::{self, Source};
 use crate::tls::revocation::{CaName, key_id};
@@ -58,7 +60,7 @@ pub enum PkiError {
 pub struct Credentials {
     /// The certificate.
     pub cert_pem: String,
-    /// The private key; those that are made here are in PKCS #8. Keep it secret.
+    /// The private key; those that are made here are ECDSA P-256, in PKCS #8. Keep it secret.
     pub key_pem: String,
 }
 
@@ -126,7 +128,7 @@ impl CertificateAuthority {
     /// # Errors
     /// Key generation failed.
     pub fn generate(validity: Duration) -> Result<Self, PkiError> {
-        Self::with_key(&KeyPair::generate()?, validity)
+        Self::with_key(&generate_key()?, validity)
     }
 
     fn with_key(key: &KeyPair, validity: Duration) -> Result<Self, PkiError> {
@@ -165,6 +167,7 @@ impl CertificateAuthority {
         let (signer, algorithm) = [
             (SignatureScheme::ECDSA_NISTP256_SHA256, &rcgen::PKCS_ECDSA_P256_SHA256),
             (SignatureScheme::ECDSA_NISTP384_SHA384, &rcgen::PKCS_ECDSA_P384_SHA384),
+            (SignatureScheme::ECDSA_NISTP521_SHA512, &rcgen::PKCS_ECDSA_P521_SHA512),
             (SignatureScheme::ED25519, &rcgen::PKCS_ED25519),
             (SignatureScheme::RSA_PKCS1_SHA256, &rcgen::PKCS_RSA_SHA256),
         ]
@@ -221,7 +224,7 @@ impl CertificateAuthority {
     /// # Errors
     /// A name is not ASCII, or signing failed.
     pub fn issue_server(&self, hosts: &[String], validity: Duration) -> Result<Credentials, PkiError> {
-        let key = KeyPair::generate()?;
+        let key = generate_key()?;
         let mut params = valid_for(CertificateParams::new(hosts)?, validity);
         params.distinguished_name = rcgen::DistinguishedName::new();
         params.distinguished_name.push(DnType::CommonName, hosts.first().map_or("server", String::as_str));
@@ -246,7 +249,7 @@ impl CertificateAuthority {
         uses: Vec<ExtendedKeyUsagePurpose>,
         validity: Duration,
     ) -> Result<Credentials, PkiError> {
-        let key = KeyPair::generate()?;
+        let key = generate_key()?;
         let mut params = valid_for(CertificateParams::default(), validity);
         params.distinguished_name = rcgen::DistinguishedName::new();
         params.distinguished_name.push(DnType::CommonName, dns_name.as_str());
@@ -299,7 +302,7 @@ fn local_authority(dir: &Path) -> Result<CertificateAuthority, PkiError> {
 /// A number that stands for a certificate's `name`: the first eight bytes of its SHA-256, read as little-endian.
 #[doc(hidden)]
 pub fn number_of(name: &str) -> u64 {
-    let hash = ring::digest::digest(&ring::digest::SHA256, name.as_bytes());
+    let hash = digest(&SHA256, name.as_bytes());
     u64::from_le_bytes(*hash.as_ref().first_chunk().expect("SHA-256 has 32 bytes"))
 }
 
@@ -320,7 +323,7 @@ pub(super) fn derive(seeds: &[impl AsRef<[u8]>], name: &str) -> Result<(String, 
     }
     // Each authority signs an intermediate one, whose key is thrown away. They must not sign each other: anybody who
     // connects could keep that certificate, and use it with the secret that has been given up.
-    let key = KeyPair::generate()?;
+    let key = generate_key()?;
     let params = for_authority("raft intermediate authority", MAX_VALIDITY);
     let mut signed = String::new();
     for authority in &authorities {

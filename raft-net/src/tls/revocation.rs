@@ -14,8 +14,9 @@ use x509_parser::extensions::ParsedExtension;
 use x509_parser::num_bigint::BigUint;
 use x509_parser::prelude::{CertificateRevocationList, FromDer as _, X509Certificate, X509Name};
 
+use crate::tls::algorithms::provider;
 use crate::tls::filter::parse;
-use crate::tls::identity::{TlsError, provider, read};
+use crate::tls::identity::{TlsError, read};
 use crate::tls::pem::{self, Source};
 use crate::tls::pki::{CertificateAuthority, Credentials, DEFAULT_VALIDITY, PkiError};
 

@@ -11,11 +11,12 @@ use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::{AlertDescription, CertificateError, CipherSuite, Error, InvalidMessage, ServerConfig};
 use x509_parser::prelude::X509Certificate;
 
+use crate::tls::algorithms::provider;
 use crate::tls::authority;
 use crate::tls::explain::{malformed, out_of_date};
 pub use crate::tls::filter::CommonName;
 use crate::tls::filter::{Excluded, Restrictions, common_name, has_several_common_names, names, parse};
-use crate::tls::identity::{TlsError, authorities, disable_resumption, provider, read};
+use crate::tls::identity::{TlsError, authorities, disable_resumption, read};
 use crate::tls::names::{CertifiedName, NameError, PeerIdentity};
 use crate::tls::pem::Source;
 use crate::tls::pki::Credentials;

@@ -8,8 +8,9 @@ use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::{AlertDescription, CertificateError, ClientConfig, RootCertStore};
 
 use crate::text::excerpt;
+use crate::tls::algorithms::provider;
 use crate::tls::explain::out_of_date;
-use crate::tls::identity::{TlsError, authorities, provider};
+use crate::tls::identity::{TlsError, authorities};
 use crate::tls::pem::Source;
 
 /// The authorities in a file.

@@ -110,10 +110,12 @@ async fn what_openssl_makes_serves_a_client() {
         ["ca.pem", "rsa.pem", "rsa.key"],
         ["ca.pem", "ed25519.pem", "ed25519.key"],
         ["ca.pem", "any-usage.pem", "node.key"],
+        ["ca.pem", "sha512.pem", "node.key"],
         ["ca.pem", "from-p12.pem", "from-p12.pem"],
         ["ca.key+ca.pem", "node.key+node.pem", "node.key+node.pem"],
         ["ca.pem", "intermediate.pem+by-intermediate.pem", "node.key"],
     ];
+    load(["ca-p521.pem", "by-p521.pem", "node.key"].map(file)).unwrap();
     let in_der = [("node.pem", "node.key"), ("rsa.pem", "rsa.key"), ("ed25519.pem", "ed25519.key")];
     let in_der = in_der.map(|(cert, own)| [certificate("ca.pem"), certificate(cert), key(own)]);
     for (case, contents) in in_pem.map(|names| names.map(joined)).into_iter().chain(in_der).enumerate() {
@@ -139,7 +141,6 @@ fn what_cannot_be_used_is_refused_with_its_file_and_the_cause() {
         (file("encrypted.der"), "passphrase"),
         (joined("node.pem+encrypted-sec1.key"), "passphrase"),
         (file("node.p12"), "PKCS#12"),
-        (file("p521.key"), "P-521"),
         (file("secp256k1.key"), "secp256k1"),
         (file("ed448.key"), "Ed448"),
         (file("rsa1024.key"), "1024 bits"),
@@ -163,9 +164,7 @@ fn what_cannot_be_used_is_refused_with_its_file_and_the_cause() {
         ("ca.pem", "node.p7b", "PKCS#7"),
         ("ca.pem", "node.key", "holds a private key, not a certificate"),
         ("ca.pem", "version1.pem", "version 3, with a subject alternative name"),
-        ("ca.pem", "sha512.pem", "ECDSA with SHA-512"),
         ("ca-rsa.pem", "sha1.pem", "RSA with SHA-1"),
-        ("ca-p521.pem", "by-p521.pem", "P-521"),
         ("ca.pem", "marked-as-ca.pem", "CA:FALSE"),
         ("ca.pem", "by-intermediate.pem", "intermediate certificate is missing"),
         ("ca-rsa.pem", "node.pem", "`CN=ca`, which is another authority"),
@@ -267,8 +266,13 @@ fn an_authority_from_openssl_signs() {
         fs::write(&key, own).unwrap();
         CertificateAuthority::load(&cert, &key)
     };
-    let bundle = String::from_utf8(joined("ca.key+ca-rsa.pem+ca.pem+ca-ed25519.pem")).unwrap();
-    for (own, trusted) in [("ca.key", "ca.pem"), ("rsa.key", "ca-rsa.pem"), ("ed25519.key", "ca-ed25519.pem")] {
+    let bundle = String::from_utf8(joined("ca.key+ca-rsa.pem+ca.pem+ca-ed25519.pem+ca-p521.pem")).unwrap();
+    for (own, trusted) in [
+        ("ca.key", "ca.pem"),
+        ("rsa.key", "ca-rsa.pem"),
+        ("ed25519.key", "ca-ed25519.pem"),
+        ("p521.key", "ca-p521.pem"),
+    ] {
         for ((layout, certs), (_, own)) in layouts(&bundle).into_iter().zip(layouts(&text(own))) {
             let authority = load(&certs, &own).unwrap_or_else(|error| panic!("{layout}: {error}"));
             assert!(!authority.credentials().cert_pem.contains("PRIVATE"), "the certificate is handed out");
@@ -277,7 +281,7 @@ fn an_authority_from_openssl_signs() {
             TlsIdentity::from_pem(&text(trusted), &issued.cert_pem, &issued.key_pem).unwrap();
         }
     }
-    for (own, cause) in [("node.key", "does not belong"), ("encrypted.key", "passphrase"), ("p521.key", "P-521")] {
+    for (own, cause) in [("node.key", "does not belong"), ("encrypted.key", "passphrase"), ("ed448.key", "Ed448")] {
         let error = load(&file("ca.pem"), &file(own)).unwrap_err().to_string();
         assert!(error.contains("ca.key") && error.contains(cause), "{error}");
     }

@@ -45,9 +45,8 @@ struct Authority {
     dir: TempDir,
 }
 
-#[allow(deprecated)] // As in `tls::identity::provider`.
 fn provider() -> Arc<rustls::crypto::CryptoProvider> {
-    Arc::new(rustls::crypto::ring::default_provider())
+    Arc::new(rustls::crypto::aws_lc_rs::default_provider())
 }
 
 fn any_port(host: &str) -> SocketAddr {
@@ -565,8 +564,10 @@ async fn beside_an_authority_only_listed_nodes_inquire_and_answer_with_the_secre
 
 #[tokio::test]
 async fn the_authority_of_the_secret_certifies_no_host() {
-    let seed =
-        ring::hmac::sign(&ring::hmac::Key::new(ring::hmac::HMAC_SHA256, b"secret"), b"raft-node peer authority 1");
+    let seed = aws_lc_rs::hmac::sign(
+        &aws_lc_rs::hmac::Key::new(aws_lc_rs::hmac::HMAC_SHA256, b"secret"),
+        b"raft-node peer authority 1",
+    );
     let prefix = b"\x30\x2e\x02\x01\x00\x30\x05\x06\x03\x2b\x65\x70\x04\x22\x04\x20";
     let key = KeyPair::try_from([&prefix[..], seed.as_ref()].concat()).unwrap();
     let mut params = CertificateParams::default();

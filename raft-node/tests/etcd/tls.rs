@@ -297,7 +297,6 @@ async fn the_log_says_what_is_wrong_with_a_certificate_of_a_client() {
         ("version1.pem", "X.509 version 3"),
         ("marked-as-ca.pem", "CA:FALSE"),
         ("server-only.pem", "lacks clientAuth"),
-        ("sha512.pem", "ECDSA with SHA-512"),
         ("by-intermediate.pem", "an intermediate certificate is missing"),
         ("node.pem", "is for node 1 of cluster `test`"),
     ] {

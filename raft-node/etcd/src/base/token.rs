@@ -1,8 +1,8 @@
 //! Tokens as clients have them: 128 random bits in hexadecimal, a dot, and the index of the entry that has their digest.
 
+use aws_lc_rs::digest::{SHA256, digest};
 use hyper::HeaderMap;
 use hyper::header::HeaderValue;
-use ring::digest::{SHA256, digest};
 
 pub(crate) struct Secret(u128);
 

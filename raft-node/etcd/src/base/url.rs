@@ -3,9 +3,9 @@
 use std::net::{IpAddr, SocketAddr};
 use std::path::Path;
 
+use aws_lc_rs::digest::{SHA256, digest};
 use raft_core::NodeId;
 use raft_node_kv::config::flags::{parse_listen_address, parse_peer_address};
-use ring::digest::{SHA256, digest};
 
 /// Most bytes of a URL. Its address must fit into a membership.
 const MAX_BYTES: usize = 270;

@@ -52,8 +52,7 @@ async fn connect(
 fn client_config(folder: &Folder, name: Option<&str>, version: &'static SupportedProtocolVersion) -> ClientConfig {
     let mut roots = RootCertStore::empty();
     roots.add(CertificateDer::from_pem_file(folder.path("ca.pem")).unwrap()).unwrap();
-    #[allow(deprecated)] // As in `raft-net`.
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
     let config = ClientConfig::builder_with_provider(provider).with_protocol_versions(&[version]).unwrap();
     let config = config.with_root_certificates(roots);
     match name {
