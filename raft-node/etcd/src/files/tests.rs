@@ -1,4 +1,4 @@
-//! The real etcd reads and writes these files in `tests/etcd/drop_in/files.rs`.
+//! The real etcd reads and writes these files in `tests/full/etcd/etcd_mode/conversion.rs`.
 
 use std::collections::BTreeMap;
 use std::io::Cursor;

@@ -1,4 +1,4 @@
-//! The page for states that are hard to bring about. `tests/monitoring` has real nodes and a browser.
+//! The page for states that are hard to bring about. `tests/full/monitoring` has real nodes and a browser.
 
 use std::time::{Duration, Instant};
 

@@ -1,5 +1,5 @@
 //! Who the members of a directory are, and whether it has keys of the API v2.
-//! `tests/etcd/drop_in/files.rs` asks that of directories from the real etcd.
+//! `tests/full/etcd/etcd_mode/conversion.rs` asks that of directories from the real etcd.
 
 use std::collections::BTreeSet;
 use std::fs;
