@@ -1,4 +1,4 @@
-//! The fixtures that the tests of all crates share. `docs/testing.md` says where a new test goes.
+//! The fixtures that the tests of all crates share. `docs/writing-tests.md` says where a new test goes.
 //!
 //! A fixture that cannot do its job panics, and so fails the test.
 
@@ -13,12 +13,21 @@ pub mod etcd;
 #[cfg(feature = "fuzzing")]
 pub mod fuzzing;
 #[cfg(feature = "library")]
+pub mod files;
+#[cfg(feature = "library")]
 mod load;
 #[cfg(feature = "library")]
 pub mod machines;
+#[cfg(feature = "library")]
+pub mod nodes;
 mod relay;
+#[cfg(feature = "library")]
+pub mod scripted;
 #[cfg(feature = "net")]
 mod site;
+mod strace;
+#[cfg(feature = "library")]
+mod tcp_only;
 mod wait;
 
 #[cfg(feature = "server")]
@@ -28,6 +37,9 @@ pub use self::load::*;
 pub use self::relay::*;
 #[cfg(feature = "net")]
 pub use self::site::*;
+pub use self::strace::*;
+#[cfg(feature = "library")]
+pub use self::tcp_only::*;
 pub use self::wait::*;
 
 /// How often to repeat something: `long` times with `cargo xtask test --long`.
