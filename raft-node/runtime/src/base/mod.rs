@@ -25,8 +25,6 @@ pub mod request_log;
 pub(crate) mod reserve;
 pub mod small_file;
 pub(crate) mod state;
-#[cfg(test)]
-pub(crate) mod testing;
 pub(crate) mod timings;
 pub(crate) mod upkeep;
 pub(crate) mod view;

@@ -104,8 +104,9 @@ pub(crate) fn remove(path: &Path) {
 
 #[cfg(test)]
 mod tests {
+    use testkit::eventually_blocking;
+
     use super::*;
-    use crate::base::testing::wait_until;
 
     /// Removed at once, a gigabyte would make all syncs wait until the disk has freed it.
     #[test]
@@ -118,19 +119,19 @@ mod tests {
             let file = File::create(&path).unwrap();
             file.set_len(size).unwrap();
             removers.later(vec![Aside { path: path.clone(), is_free }]);
-            wait_until("removed", || !path.exists());
+            eventually_blocking("removed", || !path.exists());
             assert_eq!(file.metadata().unwrap().len(), left);
         }
         let (path, other) = (tmp.path().join("large"), tmp.path().join("backed up"));
         File::create(&path).unwrap().set_len(size).unwrap();
         fs::hard_link(&path, &other).unwrap();
         removers.later(vec![Aside { path: path.clone(), is_free: true }]);
-        wait_until("removed", || !path.exists());
+        eventually_blocking("removed", || !path.exists());
         assert_eq!(fs::metadata(other).unwrap().len(), size, "it has another name");
         let copied = File::create(&path).unwrap();
         copied.set_len(size).and_then(|()| copied.lock_shared()).unwrap();
         removers.later(vec![Aside { path: path.clone(), is_free: true }]);
-        wait_until("removed", || !path.exists());
+        eventually_blocking("removed", || !path.exists());
         assert_eq!(copied.metadata().unwrap().len(), size, "a backup copies it");
         let path = tmp.path().join("enormous");
         // At the usual pace this would take hours.

@@ -394,7 +394,7 @@ mod tests {
         let expected = std::fs::read(&stored.path).unwrap();
         assert!(expected.len() as u64 == stored.size && expected.len() > (1 << 20) + 1000);
         for _ in 0..2 {
-            assert!(read.recv_timeout(Duration::from_mins(1)).unwrap().unwrap() == expected);
+            assert!(read.recv_timeout(testkit::TIMEOUT).unwrap().unwrap() == expected);
         }
         assert!(read_all(Source::new(Growth::of(stored.clone()), Arc::default(), NodeId(2))).unwrap() == expected);
         // The file has been truncated.
@@ -458,7 +458,7 @@ mod tests {
         };
         assert!(fail(false).is_err());
         assert!(std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| fail(true))).is_err());
-        let mut why = [0; 2].map(|_| read.recv_timeout(Duration::from_mins(1)).unwrap().unwrap_err().to_string());
+        let mut why = [0; 2].map(|_| read.recv_timeout(testkit::TIMEOUT).unwrap().unwrap_err().to_string());
         why.sort();
         assert!(why[0].ends_with("no room") && why[1].contains("panicked"), "{why:?}");
     }

@@ -170,10 +170,10 @@ mod tests {
 
     use parking_lot::Mutex;
     use raft_core::{GroupId, LogId, LogIndex, Membership, NodeId, SnapshotMeta, Term};
+    use testkit::eventually_blocking;
 
     use super::super::directory::{Directory, Stored};
     use super::*;
-    use crate::base::testing::wait_until;
 
     /// A stager that reads up to `reads` bytes, tells the test how many it got, and then returns or panics as `does`
     /// says.
@@ -252,7 +252,7 @@ mod tests {
             bench.write(bench.original.size);
             intake.grows(300_000);
             assert_eq!(seen.recv_timeout(Duration::from_mins(1)).unwrap(), 1000);
-            wait_until("unstaged", || intake.handle().staged() == 0);
+            eventually_blocking("unstaged", || intake.handle().staged() == 0);
             assert!(intake.finish(bench.original.size).unwrap().is_none());
         }
     }
@@ -273,7 +273,7 @@ mod tests {
         bench.write(500_000);
         intake.grows(500_000);
         // It has read all that is there.
-        wait_until("staged", || intake.handle().staged() >= 1 << 18);
+        eventually_blocking("staged", || intake.handle().staged() >= 1 << 18);
         assert!(intake.can_wait() && intake.fits(&bench.original.header, 500_000));
         assert!(!intake.fits(&bench.original.header, 400_000), "something was cut off");
         let guard = Arc::new(());

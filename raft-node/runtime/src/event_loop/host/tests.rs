@@ -337,7 +337,7 @@ async fn the_end_of_a_group_does_not_overtake_its_jobs_in_the_outbox() {
         assert!(opened.group.own.applier.order(Task::Persist, host.outlets.outbox.batch()));
         host.install(opened).expect("the node runs");
         host.end(GROUP, Ok(()));
-        dropped.recv_timeout(Duration::from_secs(30))
+        dropped.recv_timeout(testkit::TIMEOUT)
     });
     assert_eq!(thread.await, Ok(Some("raft-applier".into())));
 }

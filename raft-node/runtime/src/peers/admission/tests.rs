@@ -4,10 +4,10 @@ use std::thread::{self, JoinHandle};
 
 use raft_core::{LogId, Message, ReadIndex, Term, VoteReply, VoteRequest};
 use raft_storage::{Identity, MemoryStorage, Options, RocksStorage};
+use testkit::eventually_blocking;
 
 use super::*;
 use crate::base::error::Fatal;
-use crate::base::testing::wait_until;
 use crate::workers::inbox::{Inbox, News};
 use crate::workers::writer::{self, Watch, Writer};
 
@@ -119,7 +119,7 @@ impl Bench {
 fn connects(doorkeeper: &Doorkeeper, data_dir: u128) -> JoinHandle<Result<(), Unwelcome>> {
     let check = doorkeeper.check();
     let checking = thread::spawn(move || (check.0)(NodeId(2), &own(data_dir)));
-    wait_until("a record is written", || doorkeeper.lock().is_pending(NodeId(2)));
+    eventually_blocking("a record is written", || doorkeeper.lock().is_pending(NodeId(2)));
     checking
 }
 
@@ -209,7 +209,7 @@ fn a_connected_peer_counts_as_the_founder_of_a_new_group_only_once_its_record_is
     assert!(!doorkeeper.may_ask(G[2], (NodeId(2), 5)));
     assert!(!doorkeeper.is_to_greet_again(Instant(0), G[2], (NodeId(2), 5)), "its connection stays");
     drop(disk);
-    wait_until("it counts", || doorkeeper.clone().counts(G[2], &vote(), 5));
+    eventually_blocking("it counts", || doorkeeper.clone().counts(G[2], &vote(), 5));
     assert_eq!(bench.on_disk(), [(NodeId(2), 5)]);
 }
 

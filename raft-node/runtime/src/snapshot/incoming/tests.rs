@@ -5,11 +5,11 @@ use std::sync::mpsc::Receiver;
 use raft_core::{LogId, Membership, SnapshotMeta, Term};
 use raft_net::snapshot::SnapshotSource;
 use raft_node_api::Stager;
+use testkit::eventually_blocking;
 
 use super::super::source::Source;
 use super::*;
 use crate::base::liveness::Presence;
-use crate::base::testing::wait_until;
 
 /// The bytes of a snapshot, and a node that receives it.
 struct Bench {
@@ -103,7 +103,7 @@ fn a_group_is_removed_while_another_thread_holds_the_transfers() {
     std::thread::scope(|scope| {
         let _held = incoming.busy.lock();
         let removing = scope.spawn(|| incoming.remove(GroupId(1)));
-        wait_until("removed", || removing.is_finished());
+        eventually_blocking("removed", || removing.is_finished());
     });
     assert!(bench.incoming.begin(NodeId(1), &bench.header).is_err());
 }
@@ -182,10 +182,10 @@ fn nothing_is_staged_any_more_when_the_group_is_stopped_or_another_snapshot_come
         let (_, mut sink) = bench.incoming.begin(NodeId(1), &bench.header).unwrap();
         sink.write(&bench.bytes[..900]).unwrap();
         let _sink = goes_on.then_some(sink);
-        wait_until("begun", || machine.begun.load(Ordering::Relaxed));
+        eventually_blocking("begun", || machine.begun.load(Ordering::Relaxed));
         assert!(machine.found.lock().is_empty(), "it waits for the rest");
         let _other = end(&bench);
-        wait_until("ended", || !machine.found.lock().is_empty());
+        eventually_blocking("ended", || !machine.found.lock().is_empty());
     }
 }
 
@@ -260,7 +260,7 @@ fn nothing_is_kept_of_a_former_leader_whose_connection_ends_after_the_next_one_h
     let users = Arc::strong_count(&machine);
     drop(old);
     assert!(!part.exists());
-    wait_until("let go", || Arc::strong_count(&machine) < users);
+    eventually_blocking("let go", || Arc::strong_count(&machine) < users);
 }
 
 /// Otherwise both snapshots would arrive, and there would be no disk space left to restore either of them.
@@ -326,7 +326,7 @@ fn what_is_not_what_was_announced_is_thrown_away() {
     // When another snapshot is offered, the part file of this one is removed.
     drop(bench.incoming.begin(NodeId(1), &header).unwrap());
     drop(bench.incoming.begin(NodeId(1), &other).unwrap());
-    wait_until("removed", || bench.dir.path().join("receiver").read_dir().unwrap().count() == 1);
+    eventually_blocking("removed", || bench.dir.path().join("receiver").read_dir().unwrap().count() == 1);
 }
 
 /// Disk space that is reserved for one transfer is not given to another: otherwise both would run into a full disk.

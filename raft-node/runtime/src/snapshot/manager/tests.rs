@@ -4,6 +4,7 @@ use std::path::{Path, PathBuf};
 
 use raft_core::{Envelope, GroupId, LogId, Membership, NodeId, SnapshotMeta, Term};
 use raft_node_api::Cut;
+use testkit::eventually_blocking;
 
 use super::super::directory::tests::arrive;
 use super::super::file::FileWriter;
@@ -13,7 +14,6 @@ use super::super::writers::{self, Make, Order};
 use super::*;
 use crate::base::cancel::CallOff;
 use crate::base::liveness::Presence;
-use crate::base::testing::wait_until;
 
 mod budget;
 
@@ -143,7 +143,7 @@ fn what_was_staged_and_ignored_goes_when_that_much_is_applied() {
     manager.has_applied(LogIndex(49));
     assert!(directory.find(id).is_some() && left.strong_count() == 1);
     manager.has_applied(LogIndex(50));
-    wait_until("dropped", || left.strong_count() == 0);
+    eventually_blocking("dropped", || left.strong_count() == 0);
     assert_eq!(directory.find(id), None);
 }
 

@@ -135,7 +135,7 @@ fn commands_do_not_wait_for_all_queries_that_came_before() {
     assert!(submitter.submit(command(Responder::new(sink.clone(), COMMAND)), &mut Spent::among(10), None));
     drop(closed);
     let answered: Vec<u64> =
-        (0..=COMMAND).map(|_| answers.recv_timeout(Duration::from_secs(10)).expect("an answer").0).collect();
+        (0..=COMMAND).map(|_| answers.recv_timeout(testkit::TIMEOUT).expect("an answer").0).collect();
     let place = answered.iter().position(|token| *token == COMMAND).expect("it was answered");
     assert!(place < COMMAND as usize / 2, "{place} queries were answered before");
     drop((submitter, pool));
@@ -179,7 +179,7 @@ fn whoever_asks_as_a_group_ends_is_answered() {
     drop(closed);
     let mut told = Vec::new();
     while told.len() < 3 {
-        told.extend(flushed.recv_timeout(Duration::from_secs(10)).expect("all are answered"));
+        told.extend(flushed.recv_timeout(testkit::TIMEOUT).expect("all are answered"));
     }
     drop(pool);
     threads.into_iter().for_each(|thread| thread.join().expect("it ends"));
@@ -203,7 +203,7 @@ fn reads_behind_the_end_of_a_machine_are_told_that_it_stops() {
     let mut submitter = pool.admit(GroupId::FIRST, applier);
     let (sink, is_told) = channel();
     submitter.submit(Job::Query(vec![read(&Arc::new(Errors(sink)), 0)]), &mut Spent::among(10), None);
-    assert_eq!(is_told.recv_timeout(Duration::from_secs(10)), Ok(true));
+    assert_eq!(is_told.recv_timeout(testkit::TIMEOUT), Ok(true));
     drop((submitter, pool));
     threads.into_iter().for_each(|thread| thread.join().expect("it ends"));
 }
@@ -232,7 +232,7 @@ fn answered_by_the_loop(machine: Slow) -> usize {
         &mut Spent::among(10),
         None
     ));
-    let answer = |_| answers.recv_timeout(Duration::from_secs(10)).expect("an answer");
+    let answer = |_| answers.recv_timeout(testkit::TIMEOUT).expect("an answer");
     let answered: Vec<_> = (0..100).map(answer).collect();
     assert!(answered.iter().map(|(token, _)| *token).eq(0..100), "each once, in order: {answered:?}");
     let here = answered.iter().filter(|(_, thread)| *thread == thread::current().id()).count();
@@ -258,7 +258,7 @@ fn the_jobs_of_a_turn_share_what_the_loop_may_spend() {
             }
             assert!(submitter.submit(Job::Query(vec![read(&sink, token)]), &mut spent, None));
         }
-        let answered = (0..100).map(|_| answers.recv_timeout(Duration::from_secs(10)).expect("an answer"));
+        let answered = (0..100).map(|_| answers.recv_timeout(testkit::TIMEOUT).expect("an answer"));
         let here = answered.filter(|(_, thread)| *thread == thread::current().id()).count();
         // A thread that is preempted may have used up its time at the first look.
         assert!(here == expected || (bytes, here) == (0, 16), "{here} with {bytes} bytes");
@@ -287,7 +287,7 @@ fn machines_that_hang_hold_up_no_other_and_keep_their_order() {
         }
     }
     assert!(batch.send());
-    let answer = |()| answers.recv_timeout(Duration::from_mins(1)).expect("an answer").0;
+    let answer = |()| answers.recv_timeout(testkit::TIMEOUT).expect("an answer").0;
     assert_eq!([(); 2].map(answer), [2 * HANGING, 2 * HANGING + 1]);
     drop((closed, pool));
     threads.into_iter().for_each(|thread| thread.join().expect("it ends"));
