@@ -1,0 +1,7 @@
+//! One test for each wiring.
+
+mod backups;
+mod callers_runtime;
+mod groups;
+mod membership;
+mod snapshots;
