@@ -52,7 +52,7 @@ impl DiskApp for DiskCounter {
 
     fn apply(&mut self, _: LogIndex, add: u64) -> Result<u64, AppError> {
         self.sum += add;
-        self.gates.apply.pass();
+        self.gates.apply.pass()?;
         Ok(self.sum)
     }
 
@@ -73,11 +73,15 @@ impl DiskApp for DiskCounter {
 
     fn snapshot(&self) -> Result<SnapshotWriter, AppError> {
         let sum = self.sum;
-        Ok(Box::new(move |out| Ok(out.write_all(&sum.to_le_bytes())?)))
+        let gates = self.gates.clone();
+        Ok(Box::new(move |out| {
+            out.write_all(&sum.to_le_bytes())?;
+            Ok(gates.snapshot.pass()?)
+        }))
     }
 
     fn restore(&mut self, data: &mut dyn Read) -> Result<(), AppError> {
-        self.gates.restore.pass();
+        self.gates.restore.pass()?;
         let mut bytes = [0; 8];
         data.read_exact(&mut bytes)?;
         self.sum = u64::from_le_bytes(bytes);
@@ -87,7 +91,7 @@ impl DiskApp for DiskCounter {
     }
 
     fn checksum(&self) -> Result<Option<u64>, AppError> {
-        self.gates.checksum.pass();
+        self.gates.checksum.pass()?;
         Ok(Some(self.sum))
     }
 
@@ -95,7 +99,7 @@ impl DiskApp for DiskCounter {
         let sum = self.sum;
         let gates = self.gates.clone();
         let compute: BackgroundChecksum = Box::new(move || {
-            gates.checksum.pass();
+            gates.checksum.pass()?;
             Ok(Some(sum))
         });
         Ok(self.checksums_in_background.then_some(compute))

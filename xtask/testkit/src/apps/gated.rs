@@ -1,61 +1,11 @@
 //! An application whose calls a test can hold. A held call stands for one that takes long.
 
 use std::sync::Arc;
-use std::sync::atomic::AtomicUsize;
-use std::sync::atomic::Ordering::SeqCst;
 
-use parking_lot::{Condvar, Mutex};
 use raft_node_replica::{App, Queries};
 use serde::{Deserialize, Serialize};
 
-use crate::{TIMEOUT, eventually};
-
-/// Counts calls, and blocks their threads while it is closed.
-#[derive(Debug, Default)]
-pub struct Gate {
-    is_closed: Mutex<bool>,
-    opened: Condvar,
-    calls: AtomicUsize,
-}
-
-/// Opens its [`Gate`] when it is dropped, also by a test that fails.
-#[must_use]
-pub struct Closed<'a>(&'a Gate);
-
-impl Gate {
-    /// Closes the gate, and resets its count of calls.
-    pub fn close(&self) -> Closed<'_> {
-        let mut is_closed = self.is_closed.lock();
-        *is_closed = true;
-        self.calls.store(0, SeqCst);
-        Closed(self)
-    }
-
-    /// Counts a call, and blocks until the gate is open.
-    pub fn pass(&self) {
-        let mut is_closed = self.is_closed.lock();
-        self.calls.fetch_add(1, SeqCst);
-        let waited = self.opened.wait_while_for(&mut is_closed, |is_closed| *is_closed, TIMEOUT);
-        assert!(!waited.timed_out(), "the test has not opened the gate: is its thread blocked?");
-    }
-
-    /// How many calls have reached the gate since it was last closed.
-    pub fn calls(&self) -> usize {
-        self.calls.load(SeqCst)
-    }
-
-    /// Waits until so many calls have reached the gate.
-    pub async fn holds(&self, calls: usize) {
-        eventually("the calls reach the gate", async || self.calls() >= calls).await;
-    }
-}
-
-impl Drop for Closed<'_> {
-    fn drop(&mut self) {
-        *self.0.is_closed.lock() = false;
-        self.0.opened.notify_all();
-    }
-}
+use crate::machines::Gate;
 
 /// A gate for each kind of call of a [`Gated`] or a [`DiskCounter`](super::DiskCounter).
 #[derive(Debug, Default)]
@@ -66,6 +16,8 @@ pub struct Gates {
     pub checksum: Gate,
     /// Passed by each [`GatedQuery::BehindGate`].
     pub query: Gate,
+    /// Passed by the writer of each snapshot of a `DiskCounter`, after it has written the sum.
+    pub snapshot: Gate,
     /// Passed by each restore of a `DiskCounter`.
     pub restore: Gate,
 }
@@ -97,12 +49,12 @@ impl App for Gated {
 
     fn apply(&mut self, add: u64) -> u64 {
         self.sum += add;
-        self.gates.apply.pass();
+        self.gates.apply.pass().expect("the gate does not fail");
         self.sum
     }
 
     fn checksum(&self) -> Option<u64> {
-        self.gates.checksum.pass();
+        self.gates.checksum.pass().expect("the gate does not fail");
         Some(self.sum)
     }
 }
@@ -120,7 +72,7 @@ impl Queries for Gated {
         match query {
             GatedQuery::AtOnce => None,
             GatedQuery::BehindGate => Some(Box::new(move || {
-                view.gates.query.pass();
+                view.gates.query.pass().expect("the gate does not fail");
                 view.sum
             })),
             GatedQuery::Panic => Some(Box::new(|| panic!("on purpose"))),

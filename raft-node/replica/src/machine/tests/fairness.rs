@@ -3,6 +3,8 @@
 use std::sync::mpsc;
 use std::thread::{self, Scope, ScopedJoinHandle};
 
+use testkit::eventually_blocking;
+
 use super::*;
 
 /// With an unfair lock, the waiting thread still comes first now and then.
@@ -24,7 +26,7 @@ fn spawn_waiting<'scope, T: Send + 'scope>(
         std::fs::read_to_string(&stat).unwrap().contains(") S ")
     };
     // More than once, since a thread may also sleep for a moment in the allocator.
-    while !(0..3).all(|_| sleeps()) {}
+    eventually_blocking("the thread sleeps", || (0..3).all(|_| sleeps()));
     waiting
 }
 

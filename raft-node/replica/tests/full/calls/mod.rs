@@ -1,0 +1,6 @@
+//! Commands and reads at a member.
+
+mod failures;
+mod forwarding;
+mod leadership;
+mod linearizability;

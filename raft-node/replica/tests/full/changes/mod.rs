@@ -1,0 +1,5 @@
+//! The stream of changes.
+
+mod consumers;
+mod cursors;
+mod stream;

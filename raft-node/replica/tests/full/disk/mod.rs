@@ -1,0 +1,4 @@
+//! A `DiskApp` on real nodes.
+
+mod recovery;
+mod slow_calls;

@@ -1,0 +1,16 @@
+//! The slow tests of `Replica` and `Remote`, with real nodes in this process.
+
+mod without_udp;
+mod bootstrap;
+mod calculator;
+mod calls;
+mod changes;
+mod checksums;
+mod disk;
+mod groups;
+mod membership;
+mod monitoring;
+mod remote;
+mod support;
+mod time;
+mod versions;

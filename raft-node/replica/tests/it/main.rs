@@ -1,0 +1,7 @@
+//! The quick tests of `Replica` and `Remote`.
+
+mod conformance;
+mod local_certificates;
+mod settings;
+mod support;
+mod wiring;

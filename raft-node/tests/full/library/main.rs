@@ -1,0 +1,5 @@
+//! The commands of the program with nodes of the library, and the examples with real nodes.
+
+mod bank;
+mod replica_commands;
+mod shards;
