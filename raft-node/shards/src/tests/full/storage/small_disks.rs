@@ -1,14 +1,10 @@
 //! Nodes on disks that are small, nearly full, or full. Each test starts itself again, in a process with such a disk.
 
 use std::io::Write as _;
-use std::path::PathBuf;
 use std::process::Command;
 
-use raft_core::LogIndex;
-use raft_node_replica::Replica;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
-use super::log_budget::{ENGINES, Register, create_all, log_start, registers, with_engine, write};
 use super::*;
 
 /// Set in the process that runs the test itself.
@@ -111,7 +107,7 @@ async fn without_monitoring_logs_are_compacted_when_others_fill_the_disk() {
         async || [log_start(&shards, ShardId(0)).await, replica.raft().status().await.unwrap().log_start.index];
     assert_eq!(starts().await, [LogIndex::ZERO; 2]);
     leave_free(DISK as u64 / 5);
-    until(async || !starts().await.contains(&LogIndex::ZERO)).await;
+    eventually("both logs are compacted", async || !starts().await.contains(&LogIndex::ZERO)).await;
 }
 
 /// Writes until the node stops, while `take_space` is called again and again. After `give_space` the node has to start

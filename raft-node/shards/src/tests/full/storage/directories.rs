@@ -1,13 +1,11 @@
 //! Data directories that are not what the node takes them for.
 
 use std::fs;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
-use raft_node_replica::Replica;
 use raft_node_runtime::layout::{MEMBER, MEMBER_UNFINISHED};
 
-use super::*;
-use crate::Trouble;
+use crate::tests::*;
 
 /// The files in `dir`, with their contents. Not the record for a repair, which a stopped node may still be writing.
 fn files(dir: &Path) -> BTreeSet<(PathBuf, Vec<u8>)> {
@@ -28,16 +26,21 @@ async fn shards_and_a_replica_refuse_the_directory_of_the_other() {
     let before = (files(&of_shards), files(&of_replica));
 
     let any_port = "127.0.0.1:0".parse().unwrap();
-    let mistaken_shards = || builder().tls(stopped_tls(id)).data_dir(&of_replica).join(true).listen(any_port);
-    let mistaken_replica =
-        || Replica::builder(Counter::default()).tls(stopped_tls(id)).data_dir(&of_shards).join(true).listen(any_port);
+    let mistaken_shards = || builder().tls(Site::new().node_tls(id)).data_dir(&of_replica).join(true).listen(any_port);
+    let mistaken_replica = || {
+        Replica::builder(Counter::default())
+            .tls(Site::new().node_tls(id))
+            .data_dir(&of_shards)
+            .join(true)
+            .listen(any_port)
+    };
     for (error, why) in [
         (mistaken_shards().start().await.err(), "is that of a `Replica`"),
         (mistaken_shards().survivor_async().await.err(), "is that of a `Replica`"),
         (mistaken_replica().start().await.err(), "is that of `Shards`"),
         (mistaken_replica().survivor_async().await.err(), "is that of `Shards`"),
     ] {
-        assert!(error.as_ref().is_some_and(|error| error.to_string().contains(why)), "{error:?}");
+        assert_matches!(error, Some(error) if error.to_string().contains(why));
     }
     assert!(before == (files(&of_shards), files(&of_replica)), "the contents differ");
 }
@@ -65,8 +68,8 @@ async fn a_disk_from_before_the_founding_does_not_found_a_shard_again() {
     }
     cluster.restart(other.id()).await.unwrap();
     let reverted = cluster.restart(reverted).await.unwrap();
-    until(async || reverted.troubles().iter().any(|found| matches!(found, (SHARD, Trouble::Failed(_))))).await;
+    reports(&reverted, |trouble| matches!(trouble, Trouble::Failed(_))).await;
     assert!(reverted.local(SHARD).is_none());
     reverted.delete(SHARD).await.unwrap();
-    until(async || reverted.local_shards().is_empty()).await;
+    eventually("the copy is deleted", async || reverted.local_shards().is_empty()).await;
 }

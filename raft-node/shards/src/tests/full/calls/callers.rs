@@ -4,11 +4,13 @@ use std::io::Read;
 use std::path::Path;
 
 use raft_core::LogIndex;
-use raft_node_replica::{AppError, DiskApp, Record, Remote, RemoteChanges, RemoteOptions, SnapshotWriter, VerifyError};
+use raft_node_replica::{
+    AppError, DiskApp, Queries, Record, Remote, RemoteChanges, RemoteOptions, SnapshotWriter, VerifyError,
+};
+use serde::{Deserialize, Serialize};
 
-use super::on_disk::Tally;
-use super::*;
 use crate::Shard;
+use crate::tests::*;
 
 const MISSING: ShardId = ShardId(8);
 const DELETED: ShardId = ShardId(9);
@@ -123,7 +125,7 @@ impl Queries for Echo {
 }
 
 /// The same on a disk. It has no checksum.
-struct DiskEcho(Tally);
+struct DiskEcho(DiskCounter);
 
 impl DiskApp for DiskEcho {
     type Command = Ask;
@@ -337,7 +339,7 @@ async fn check<A: Echoing>(builder: fn() -> ShardsBuilder<A>, cases: Vec<Case>) 
     first.create(DELETED, 3).await.unwrap();
     first.delete(DELETED).await.unwrap();
     settled(&cluster).await;
-    until(async || holders.iter().all(|id| node(&cluster, *id).local(SHARD).is_some())).await;
+    all_have_copies(&cluster, &holders).await;
     let remote = cluster.remote_with("web", RemoteOptions::default().timeout(TIMEOUT)).await.unwrap();
 
     let mut wrong = Vec::new();
@@ -364,14 +366,14 @@ fn in_memory() -> ShardsBuilder<Echo> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_calls_of_an_app_have_one_result() {
+async fn each_call_of_an_app_has_the_same_result_for_all_callers() {
     check(in_memory, cases(Outcome::Verified)).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_calls_of_a_disk_app_have_one_result() {
-    let on_disk = || Shards::on_disk(|_, dir: &Path| Tally::open(dir).map(DiskEcho));
-    check(on_disk, cases(Outcome::NotCompared)).await;
+async fn each_call_of_a_disk_app_has_the_same_result_for_all_callers() {
+    let builder = || Shards::on_disk(|_, dir: &Path| DiskCounter::open(dir).map(DiskEcho));
+    check(builder, cases(Outcome::NotCompared)).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -396,6 +398,6 @@ async fn nodes_answer_each_others_queries_without_admitting_a_client() {
         for call in [Call::Query(Ask::Slow), Call::Submit(Ask::Slow), Call::Changes] {
             assert_eq!(at_remote(admin.shard(SHARD), call).await.unwrap_or_else(Outcome::from), Outcome::Refused);
         }
-        until(async || admin.client().snapshot(NodeId(1), TIMEOUT).await.is_ok()).await;
+        eventually("the admin gets a snapshot", async || admin.client().snapshot(NodeId(1), TIMEOUT).await).await;
     }
 }

@@ -4,8 +4,8 @@ use std::time::Instant;
 
 use futures_util::{StreamExt as _, stream};
 
-use super::*;
 use crate::map::MAX_SHARDS;
+use crate::tests::*;
 
 /// Creations that are timed together.
 const ROUND: u32 = 500;

@@ -1,6 +1,6 @@
 //! A move ends only when the new copy has the shard's data.
 
-use raft_node_runtime::SnapshotPolicy;
+use testkit::apps::{Notes, keep_no_entries};
 
 use super::*;
 
@@ -8,24 +8,11 @@ use super::*;
 const COMMANDS: usize = 48;
 const COMMAND_BYTES: usize = 1 << 20;
 
-#[derive(Default, Serialize, Deserialize)]
-struct Texts(Vec<String>);
-
-impl App for Texts {
-    type Command = String;
-    type Reply = ();
-
-    fn apply(&mut self, text: String) {
-        self.0.push(text);
-    }
-}
-
 /// Drains a node of a large shard, and moves the copy back. The other two copies could commit each move alone.
 async fn move_a_large_shard(is_compacted: bool) {
-    let policy = SnapshotPolicy { keep_entries: 0, lag_bytes: 0, ..SnapshotPolicy::default() };
     let builder = move |_| {
-        let builder = Shards::builder(|_| Texts::default()).timeout(5 * TIMEOUT);
-        if is_compacted { builder.snapshot_policy(policy.clone()) } else { builder }
+        let builder = Shards::builder(|_| Notes::default()).timeout(5 * TIMEOUT);
+        if is_compacted { builder.snapshot_policy(keep_no_entries()) } else { builder }
     };
     let cluster = start_with(4, builder).await;
     let (holders, others) = create(&node(&cluster, NodeId(1)), SHARD, 3).await;
@@ -37,12 +24,7 @@ async fn move_a_large_shard(is_compacted: bool) {
     for holder in holders.iter().filter(|_| is_compacted) {
         let copy = node(&cluster, *holder).local(SHARD).unwrap();
         copy.wait_applied(written).await.unwrap();
-        let snapshot = copy.raft().snapshot().await.unwrap();
-        until(async || {
-            copy.raft().compact_log();
-            copy.raft().status().await.unwrap().log_start.index >= snapshot
-        })
-        .await;
+        compact(&copy).await;
     }
     let assert_has_all = async |id| {
         let (_, copy) = node(&cluster, id).host.copies.get(SHARD).unwrap();

@@ -2,78 +2,20 @@
 
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
-use raft_core::LogIndex;
-use raft_node_replica::groups::setters::StoreOptions;
 use raft_node_runtime::GroupStatus;
-use raft_storage::Engine;
 
-use super::on_disk::Tally;
 use super::*;
 
-pub(super) const ENGINES: [Engine; 2] = [Engine::RocksDb, Engine::Journal];
 const BUDGET: u64 = 1 << 20;
 /// Bytes in a command.
 const VALUE: usize = 16 << 10;
 
-/// One value, and how often it was replaced.
-#[derive(Default, Serialize, Deserialize)]
-pub(super) struct Register {
-    value: String,
-    writes: u64,
-}
-
-impl App for Register {
-    /// A blank one leaves the value as it is.
-    type Command = String;
-    type Reply = u64;
-
-    fn apply(&mut self, value: String) -> u64 {
-        if !value.trim_ascii_start().is_empty() {
-            self.value = value;
-        }
-        self.writes += 1;
-        self.writes
-    }
-
-    fn checksum(&self) -> Option<u64> {
-        Some(self.writes)
-    }
-}
-
-pub(super) fn with_engine(engine: Engine) -> StoreOptions {
-    let mut options = StoreOptions::default();
-    options.engine = Some(engine);
-    options
-}
-
-pub(super) fn registers() -> ShardsBuilder<Register> {
-    Shards::builder(|_| Register::default()).timeout(TIMEOUT)
-}
-
-pub(super) async fn create_all<A: Replicated>(node: &Shards<A>, shards: u32, copies: usize) {
-    for shard in (0..shards).map(ShardId) {
-        node.create(shard, copies).await.unwrap();
-    }
-}
-
-/// Submits a command of so many `bytes` to each of the `shards`, eight at a time.
-pub(super) async fn write(node: &Shards<Register>, shards: impl Iterator<Item = u32>, bytes: usize) {
-    use futures_util::StreamExt as _;
-
-    let submit = async |shard| {
-        node.shard(ShardId(shard)).submit("x".repeat(bytes)).await.unwrap();
-    };
-    futures_util::stream::iter(shards).for_each_concurrent(8, submit).await;
-}
-
-pub(super) async fn status<A: Replicated>(node: &Shards<A>, shard: ShardId) -> GroupStatus {
+async fn status<A: Replicated>(node: &Shards<A>, shard: ShardId) -> GroupStatus {
     let groups = node.host.groups.node().groups().await.unwrap();
     groups.into_iter().find(|status| status.group == shard.group(1)).unwrap()
-}
-
-pub(super) async fn log_start<A: Replicated>(node: &Shards<A>, shard: ShardId) -> LogIndex {
-    node.local(shard).unwrap().raft().status().await.unwrap().log_start.index
 }
 
 /// The bytes that are allocated for `path` and all below it. Files may vanish meanwhile.
@@ -96,10 +38,11 @@ async fn start_small(nodes: u64, engine: Engine) -> TestCluster<Shards<Register>
 const MANY: u32 = (24 * BUDGET / VALUE as u64) as u32;
 
 /// The files of a log shrink along with later writes.
-async fn until_the_log_is_small(cluster: &TestCluster<Shards<Register>>, id: NodeId) {
-    until(async || {
+async fn log_shrinks(cluster: &TestCluster<Shards<Register>>, id: NodeId) {
+    eventually("the log shrinks", async || {
         write(&node(cluster, id), std::iter::once(0), 1).await;
-        allocated(&cluster.data_dir(id).join("log")) < 12 * BUDGET
+        let bytes = allocated(&cluster.data_dir(id).join("log"));
+        (bytes < 12 * BUDGET).ok_or(bytes)
     })
     .await;
 }
@@ -115,7 +58,7 @@ async fn the_log_keeps_to_its_budget_under_even_and_skewed_load_beside_an_idle_s
         write(&only, std::iter::once(IDLE), 100).await;
         for busy in [IDLE, 1] {
             write(&only, (0..MANY).map(|number| number % busy), VALUE).await;
-            until_the_log_is_small(&cluster, NodeId(1)).await;
+            log_shrinks(&cluster, NodeId(1)).await;
         }
         assert_eq!(log_start(&only, ShardId(IDLE)).await, LogIndex::ZERO, "a snapshot would free next to nothing");
     }
@@ -133,10 +76,10 @@ async fn a_shard_that_sleeps_gives_up_its_long_log_also_after_a_restart() {
             write(&node(&cluster, NodeId(1)), std::iter::once(0), 1).await;
         }
         let only = node(&cluster, NodeId(1));
-        until(async || status(&only, ShardId(0)).await.quiesced).await;
+        eventually("the shard sleeps", async || status(&only, ShardId(0)).await.quiesced).await;
         assert_eq!(log_start(&only, ShardId(0)).await, LogIndex::ZERO);
         write(&only, std::iter::repeat_n(1, commands(40)), VALUE).await;
-        until(async || log_start(&only, ShardId(0)).await > LogIndex::ZERO).await;
+        eventually("the log is compacted", async || log_start(&only, ShardId(0)).await > LogIndex::ZERO).await;
         assert_eq!(log_start(&only, ShardId(1)).await, LogIndex::ZERO, "the longer log goes first");
     }
 }
@@ -148,11 +91,11 @@ async fn a_node_that_is_down_does_not_lift_the_budget_and_catches_up() {
     cluster.crash(NodeId(3)).await.unwrap();
     write(&node(&cluster, NodeId(1)), (0..MANY).map(|number| number % 4), VALUE).await;
     for id in [NodeId(1), NodeId(2)] {
-        until_the_log_is_small(&cluster, id).await;
+        log_shrinks(&cluster, id).await;
     }
     cluster.restart(NodeId(3)).await.unwrap();
     settled(&cluster).await;
-    until(async || cluster.verify().await.is_ok()).await;
+    verifies(&cluster).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -163,26 +106,27 @@ async fn a_large_state_is_written_only_to_free_more_than_its_size() {
     let only = node(&cluster, NodeId(1));
     create_all(&only, 1, 1).await;
     write(&only, std::iter::once(0), STATE).await;
-    until(async || status(&only, ShardId(0)).await.compaction_bytes >= STATE as u64).await;
+    eventually("the state is in a snapshot", async || status(&only, ShardId(0)).await.compaction_bytes >= STATE as u64)
+        .await;
     let made = || only.local(ShardId(0)).unwrap().raft().metrics().snapshots.snapshot().made;
     let before = made();
     for _ in 0..COMMANDS {
         only.shard(ShardId(0)).submit(" ".repeat(VALUE)).await.unwrap();
     }
-    until(async || made() > before).await;
+    eventually("another snapshot is made", async || made() > before).await;
     assert!(made() - before <= 4, "{} snapshots", made() - before);
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn shards_on_a_disk_share_the_budget_too() {
-    let builder = |_| Shards::on_disk(|_, dir| Tally::open(dir)).timeout(TIMEOUT).max_log_bytes(4 << 10);
+async fn shards_of_a_disk_app_keep_to_the_log_budget() {
+    let builder = |_| on_disk().max_log_bytes(4 << 10);
     let cluster = start_with(1, builder).await;
     let only = node(&cluster, NodeId(1));
     create(&only, SHARD, 1).await;
     for _ in 0..300 {
         only.shard(SHARD).submit(1).await.unwrap();
     }
-    until(async || log_start(&only, SHARD).await > LogIndex::ZERO).await;
+    eventually("the log is compacted", async || log_start(&only, SHARD).await > LogIndex::ZERO).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -199,7 +143,7 @@ async fn a_hundred_shards_with_25_mib_of_state_stay_below_600_mb() {
                 let mut peak = 0;
                 while !is_over.load(Ordering::Relaxed) {
                     peak = allocated(&dir).max(peak);
-                    std::thread::sleep(POLL_INTERVAL);
+                    std::thread::sleep(Duration::from_millis(20));
                 }
                 peak
             }

@@ -1,22 +1,17 @@
 //! What the port for metrics says of shards.
 
-use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
-use tokio::net::TcpStream;
+use testkit::apps::{POISON, http_get};
 
-use super::*;
+use crate::tests::*;
 
 async fn get(node: &Shards<Counter>, path: &str) -> String {
-    let mut stream = TcpStream::connect(node.metrics_address().unwrap()).await.unwrap();
-    stream.write_all(format!("GET {path} HTTP/1.0\r\n\r\n").as_bytes()).await.unwrap();
-    let mut response = String::new();
-    stream.read_to_string(&mut response).await.unwrap();
-    response
+    http_get(node.metrics_address().unwrap(), path).await
 }
 
-async fn until_it_says(node: &Shards<Counter>, path: &str, words: &[&str]) {
-    until(async || {
+async fn says(node: &Shards<Counter>, path: &str, words: &[&str]) {
+    eventually("the response has the words", async || {
         let response = get(node, path).await;
-        words.iter().all(|word| response.contains(word))
+        words.iter().all(|word| response.contains(word)).ok_or(response)
     })
     .await;
 }
@@ -28,13 +23,12 @@ async fn only_shards_in_trouble_are_named_and_none_is_woken() {
     first.create(ShardId(1), 2).await.unwrap();
     let (holders, others) = create(&first, SHARD, 1).await;
     let (holder, other) = (node(&cluster, holders[0]), node(&cluster, others[0]));
-    until_it_says(&holder, "/health/shards", &[" 200 ", "sound"]).await;
-    until_it_says(&holder, "/metrics", &["\nraft_shards 2\n", "\nraft_shard_copies 2\n", "{kind=\"failed\"} 0\n"])
-        .await;
+    says(&holder, "/health/shards", &[" 200 ", "sound"]).await;
+    says(&holder, "/metrics", &["\nraft_shards 2\n", "\nraft_shard_copies 2\n", "{kind=\"failed\"} 0\n"]).await;
 
     let (_, sound) = holder.host.copies.get(ShardId(1)).unwrap();
     let sleeps = async || sound.raft().status().await.unwrap().quiesced;
-    until(async || {
+    eventually("the shard sleeps through the requests", async || {
         let has_slept = sleeps().await;
         for path in ["/", "/health", "/health/shards", "/metrics"] {
             get(&holder, path).await;
@@ -46,16 +40,16 @@ async fn only_shards_in_trouble_are_named_and_none_is_woken() {
     let poisoned = holder.shard(SHARD);
     tokio::spawn(async move { poisoned.submit(POISON).await });
     let named = "Shard 7 has stopped at this node";
-    until_it_says(&holder, "/health/shards", &[" 503 ", named]).await;
-    until_it_says(&holder, "/health", &[" 200 ", named]).await;
-    until_it_says(&holder, "/", &[named, "repair_copy"]).await;
-    until_it_says(&other, "/", &[&format!("Node {} has trouble with 1 of its copies", holder.id())]).await;
-    until_it_says(&holder, "/", &["the command at index", "has panicked"]).await;
-    // The text of the panic quotes the command.
-    let data = POISON.to_string();
-    assert!(holder.troubles().iter().any(|(_, trouble)| trouble.to_string().contains(&data)));
+    says(&holder, "/health/shards", &[" 503 ", named]).await;
+    says(&holder, "/health", &[" 200 ", named]).await;
+    says(&holder, "/", &[named, "repair_copy"]).await;
+    says(&other, "/", &[&format!("Node {} has trouble with 1 of its copies", holder.id())]).await;
+    says(&holder, "/", &["the command at index", "has panicked"]).await;
+    // The text of a panic may quote the application's data.
+    let data = "is poison";
+    assert!(holder.troubles().iter().any(|(_, trouble)| trouble.to_string().contains(data)));
     for path in ["/", "/health", "/health/shards", "/metrics", "/readyz?verbose", "/livez?verbose"] {
-        assert!(!get(&holder, path).await.contains(&data), "{path}");
+        assert!(!get(&holder, path).await.contains(data), "{path}");
     }
     let metrics = get(&holder, "/metrics").await;
     assert!(metrics.contains("\nraft_shard_trouble{shard=\"7\",kind=\"failed\"} 1\n"), "{metrics}");
@@ -67,11 +61,10 @@ async fn a_node_that_is_not_fit_leaves_its_shards_to_other_leaders() {
     let cluster = start(2).await;
     let (holders, _) = create(&node(&cluster, NodeId(1)), SHARD, 2).await;
     let preferred = node(&cluster, holders[0]);
-    until(async || preferred.local(SHARD).is_some()).await;
-    let copy = preferred.local(SHARD).unwrap();
+    let copy = local_copy(&preferred).await;
     for (is_fit, expected) in [(true, holders[0]), (false, holders[1]), (true, holders[0])] {
         preferred.follower.set_fit_to_lead(is_fit);
         // The call keeps the shard awake. A leader that has handed over lately tries again only while it is awake.
-        until(async || copy.ready().await == Ok(expected)).await;
+        eventually("the fit node leads", async || copy.ready().await == Ok(expected)).await;
     }
 }

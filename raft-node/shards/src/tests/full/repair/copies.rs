@@ -1,12 +1,32 @@
-//! A copy whose snapshot is corrupt.
+//! A copy whose database or snapshot is corrupt.
 
 use std::fs;
-use std::path::PathBuf;
 
 use raft_node_runtime::SnapshotPolicy;
 
-use super::*;
-use crate::Trouble;
+use crate::tests::*;
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_copy_with_a_damaged_database_is_reported_and_rebuilt() {
+    let mut cluster = start_with(3, |_| on_disk()).await;
+    let first = node(&cluster, NodeId(1));
+    first.create(SHARD, 3).await.unwrap();
+    assert_eq!(first.shard(SHARD).submit(5).await, Ok(5));
+    let (pair, _) = create(&first, ShardId(1), 2).await;
+    settled(&cluster).await;
+    assert_refused(node(&cluster, pair[0]).repair_copy(ShardId(1)).await, "no majority without");
+
+    let file = state_file(&first);
+    eventually("the state is written", async || file.exists()).await;
+    cluster.crash(first.id()).await.unwrap();
+    fs::write(&file, [0xc1]).unwrap();
+    let first = cluster.restart(first.id()).await.unwrap();
+    reports(&first, |trouble| matches!(trouble, Trouble::Failed(_))).await;
+    assert_eq!(first.shard(SHARD).submit(1).await, Ok(6));
+
+    first.repair_copy(SHARD).await.unwrap();
+    assert_eq!(sound_copy(&first).await.read(|state| state.sum).await, Ok(6));
+}
 
 fn snapshots(cluster: &Cluster, id: NodeId) -> impl Iterator<Item = PathBuf> {
     let folder = cluster.data_dir(id).join(format!("snapshots/group-{}", SHARD.group(1)));
@@ -33,10 +53,10 @@ async fn the_only_copy_replaces_its_damaged_snapshot_and_survives_a_restart() {
     assert_eq!(only.shard(SHARD).submit(5).await, Ok(5));
     let copy = only.local(SHARD).unwrap();
     let last = copy.raft().snapshot().await.unwrap();
-    until(async || copy.raft().status().await.unwrap().log_start.index == last).await;
+    eventually("the log is compacted", async || copy.raft().status().await.unwrap().log_start.index == last).await;
 
     let (damaged, _) = damage_snapshot(&cluster, only.id());
-    until(async || snapshots(&cluster, only.id()).any(|file| file != damaged)).await;
+    eventually("a new snapshot is made", async || snapshots(&cluster, only.id()).any(|file| file != damaged)).await;
     let only = cluster.restart(only.id()).await.unwrap();
     assert_eq!(only.shard(SHARD).query(()).await, Ok(5));
 }
@@ -47,21 +67,17 @@ async fn a_damaged_snapshot_is_reported_and_its_remedy_works() {
     let first = node(&cluster, NodeId(1));
     first.create(SHARD, 3).await.unwrap();
     assert_eq!(first.shard(SHARD).submit(5).await, Ok(5));
-    until(async || first.local(SHARD).is_some()).await;
-    let copy = first.local(SHARD).unwrap();
-    copy.ready().await.unwrap();
+    let copy = ready_copy(&first).await;
     copy.raft().snapshot().await.unwrap();
 
     let (file, bytes) = damage_snapshot(&cluster, first.id());
-    let is_damage = |found: &(ShardId, Trouble)| matches!(found, (SHARD, Trouble::DamagedSnapshot(_)));
-    until(async || first.troubles().iter().any(is_damage)).await;
-    assert!(first.troubles().iter().any(|found| is_damage(found) && found.1.remedy().contains("repair_copy")));
+    let trouble = reports(&first, |trouble| matches!(trouble, Trouble::DamagedSnapshot(_))).await;
+    assert!(trouble.remedy().contains("repair_copy"));
     assert_eq!(first.shard(SHARD).submit(1).await, Ok(6));
 
     first.repair_copy(SHARD).await.unwrap();
-    until(async || first.troubles().is_empty() && first.local(SHARD).is_some()).await;
+    sound_copy(&first).await;
     assert_ne!(fs::read(&file).ok(), Some(bytes));
     let first = cluster.restart(first.id()).await.unwrap();
-    until(async || first.local(SHARD).is_some()).await;
-    assert_eq!(first.local(SHARD).unwrap().read(|counter| counter.0).await, Ok(6));
+    assert_eq!(local_copy(&first).await.read(|counter| counter.0).await, Ok(6));
 }

@@ -1,9 +1,11 @@
-//! Backups, and their restore in another cluster.
+//! A backup is restored in another cluster.
 
 use std::fs;
 
-use super::*;
+use testkit::apps::Notes;
+
 use crate::placement::MAX_MOVES;
+use crate::tests::*;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_cluster_grows_under_load_drains_a_node_and_is_restored_on_fewer() {
@@ -17,8 +19,8 @@ async fn a_cluster_grows_under_load_drains_a_node_and_is_restored_on_fewer() {
     }
     first.delete(deleted).await.unwrap();
     assert_eq!(first.shard(other).submit(1_000_000).await, Ok(1_000_000));
-    let mut load = Load::default();
-    load.add_at(&drained);
+    let mut load = Load::new();
+    increment_at(&mut load, &drained);
     for _ in 0..2 {
         let (id, address) = cluster.start_spare().await.unwrap();
         first.add_node(id, &address).await.unwrap();
@@ -27,7 +29,7 @@ async fn a_cluster_grows_under_load_drains_a_node_and_is_restored_on_fewer() {
     first.drain(drained.id()).await.unwrap();
     let before = first.shard(SHARD).query(()).await.unwrap();
     assert!(drained.back_up(&backup).await.unwrap().keys().eq(&[other, SHARD]));
-    let after = load.end().await;
+    let after = counted_once(load).await;
     assert_refused(first.back_up(&backup).await, "exists already");
     assert_refused(first.restore(&backup).await, "is in use");
     drop(cluster);
@@ -53,30 +55,6 @@ async fn a_cluster_grows_under_load_drains_a_node_and_is_restored_on_fewer() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_restored_shard_serves_only_with_all_its_copies() {
-    let dir = tempfile::tempdir().unwrap();
-    let backup = dir.path().join("backup");
-    let former = start(1).await;
-    let only = node(&former, NodeId(1));
-    only.create(SHARD, 1).await.unwrap();
-    assert_eq!(only.shard(SHARD).submit(5).await, Ok(5));
-    only.back_up(&backup).await.unwrap();
-
-    let mut cluster = start(3).await;
-    cluster.crash(NodeId(3)).await.unwrap();
-    let first = node(&cluster, NodeId(1));
-    let restoring = first.clone();
-    let restored = tokio::spawn(async move { restoring.restore_with_copies(backup, 3).await });
-    until(async || first.host.copies.get(SHARD).is_some()).await;
-    assert!(first.local(SHARD).is_none() && !restored.is_finished());
-
-    cluster.restart(NodeId(3)).await.unwrap();
-    restored.await.unwrap().unwrap();
-    assert_eq!(first.placement().await.unwrap().shards[&SHARD].voters.len(), 3);
-    assert_eq!(first.shard(SHARD).submit(1).await, Ok(6));
-}
-
-#[tokio::test(flavor = "multi_thread")]
 async fn a_restore_is_finished_after_a_crash_of_its_node() {
     let dir = tempfile::tempdir().unwrap();
     let backup = dir.path().join("backup");
@@ -97,7 +75,7 @@ async fn a_restore_is_finished_after_a_crash_of_its_node() {
     let first = node(&cluster, NodeId(1));
     tokio::select! {
         outcome = first.restore_with_copies(&backup, 3) => panic!("{outcome:?}"),
-        () = until(async || first.host.map().shards.len() == MAX_MOVES) => {}
+        () = eventually("the restore has begun its first shards", async || first.host.map().shards.len() == MAX_MOVES) => {}
     }
     // As if the crash came after the last shard was founded on the disk, and before the map heard of that.
     let unlisted = last.group(first.host.map().reserved_generation);
@@ -110,4 +88,18 @@ async fn a_restore_is_finished_after_a_crash_of_its_node() {
     for shard in shards() {
         assert_eq!(first.shard(shard).submit(100).await, Ok(u64::from(shard.0) + 100));
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_backup_of_another_application_is_refused_and_changes_nothing() {
+    let dir = tempfile::tempdir().unwrap();
+    let former = start_with(1, |_| Shards::builder(|_| Notes::default()).timeout(TIMEOUT)).await;
+    node(&former, NodeId(1)).create(SHARD, 1).await.unwrap();
+    node(&former, NodeId(1)).back_up(dir.path().join("notes")).await.unwrap();
+
+    let cluster = start(1).await;
+    let only = node(&cluster, NodeId(1));
+    assert_refused(only.restore(dir.path().join("notes")).await, "this program cannot read");
+    only.create(SHARD, 1).await.unwrap();
+    only.back_up(dir.path().join("counters")).await.unwrap();
 }

@@ -1,25 +1,34 @@
-//! Changes of the members that would bypass the map.
-
-use std::assert_matches;
+//! Who may administer a group, and the changes of members that nobody may make because they would bypass the map.
 
 use raft_node_api::joining::{promotion, removal};
 use raft_node_api::protocol::MemberChange;
 use raft_node_client::{Client, Error};
 
-use super::*;
+use crate::tests::*;
+
+#[tokio::test(flavor = "multi_thread")]
+async fn by_default_only_admin_administers_the_home_group_and_the_shards() {
+    let cluster = start_with(1, |_| Shards::builder(|_| Counter::default()).timeout(TIMEOUT)).await;
+    let first = node(&cluster, NodeId(1));
+    create(&first, SHARD, 1).await;
+    first.shard(SHARD).submit(1).await.unwrap();
+    let web = cluster.remote("web").await.unwrap().client();
+    let admin = cluster.remote("admin").await.unwrap().client();
+    for group in [raft_core::GroupId::FIRST, first.local(SHARD).unwrap().raft().group()] {
+        eventually("the admin gets a snapshot", async || admin.group(group).snapshot(NodeId(1), TIMEOUT).await).await;
+        assert_matches!(web.group(group).snapshot(NodeId(1), TIMEOUT).await, Err(Error::BadRequest(_)));
+    }
+}
 
 /// Repeats a change until a leader has decided about it. A client may first ask a node that has crashed.
 async fn decide(client: &Client, change: MemberChange) -> Result<u64, Error> {
-    let mut outcome = Ok(0);
-    until(async || {
-        outcome = client.change_membership(change.clone()).await;
-        !matches!(
-            outcome,
-            Err(Error::OutcomeUnknown { .. } | Error::Timeout { .. } | Error::ChangeRefused { later: true, .. })
-        )
+    eventually("a leader decides", async || match client.change_membership(change.clone()).await {
+        Err(
+            error @ (Error::OutcomeUnknown { .. } | Error::Timeout { .. } | Error::ChangeRefused { later: true, .. }),
+        ) => Err(error),
+        decided => Ok(decided),
     })
-    .await;
-    outcome
+    .await
 }
 
 async fn start_open_to_all(nodes: u64) -> Cluster {
@@ -31,9 +40,7 @@ async fn neither_a_client_nor_a_local_copy_changes_the_members_of_a_shard() {
     let cluster = start_open_to_all(4).await;
     let (holders, others) = create(&node(&cluster, NodeId(1)), SHARD, 3).await;
     let holder = node(&cluster, holders[0]);
-    until(async || holder.local(SHARD).is_some()).await;
-    let copy = holder.local(SHARD).unwrap();
-    copy.ready().await.unwrap();
+    let copy = ready_copy(&holder).await;
 
     let client = cluster.remote("web").await.unwrap().client();
     for group in [SHARD.group(1), SHARD.any_generation()] {
@@ -77,5 +84,5 @@ async fn a_client_removes_or_demotes_only_nodes_without_copies() {
     is_refused(removal(holder)).await;
 
     leader.drain(holder).await.unwrap();
-    until(async || client.change_membership(removal(holder)).await.is_ok()).await;
+    eventually("the drained node is removed", async || client.change_membership(removal(holder)).await).await;
 }

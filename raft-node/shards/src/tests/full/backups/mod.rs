@@ -1,0 +1,5 @@
+//! Backups of shards, and their restore.
+
+mod lost_shards;
+mod new_cluster;
+mod remotes;

@@ -1,0 +1,5 @@
+//! Commands, queries and administrative calls of shards.
+
+mod availability;
+mod callers;
+mod rights;

@@ -1,0 +1,11 @@
+//! The tests that only `cargo xtask test --full` runs.
+
+mod backups;
+mod calls;
+#[cfg(feature = "monitoring")]
+mod monitoring;
+mod placement;
+mod recovery;
+mod repair;
+mod storage;
+mod versions;

@@ -1,0 +1,4 @@
+//! Corrupt and lost data that the other nodes replace.
+
+mod copies;
+mod nodes;
