@@ -1,6 +1,11 @@
 //! Real `raft-node` processes in a temporary folder, with certificates of their own. Nothing of them is left when the
 //! [`Cluster`] is dropped.
 
+mod commands;
+mod etcd;
+mod setup;
+mod members;
+
 use std::fs;
 use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
@@ -11,8 +16,11 @@ use raft_core::NodeId;
 use raft_net::TlsIdentity;
 use raft_net::pki::CertificateAuthority;
 use raft_node_client::{Client, ClientConfig};
-use xtask_cluster::{Injection, Signal, Syncs, Tracer, free_address, free_addresses};
+use xtask_cluster::{Injection, Signal, Syncs, Tracer, free_address};
 
+pub use self::commands::*;
+pub use self::setup::Dev;
+pub use self::members::*;
 use crate::{CLUSTER, TIMEOUT, eventually, eventually_blocking};
 
 /// A cluster of nodes, each a process.
@@ -34,10 +42,7 @@ impl Cluster {
     /// As [`Cluster::start`], with more lines at the end of every node's configuration file.
     pub async fn start_with(count: u64, more: &str) -> Cluster {
         let mut cluster = Cluster::prepare(count, more);
-        for id in cluster.ids() {
-            cluster.spawn(id);
-        }
-        cluster.leader().await;
+        cluster.start_all().await;
         cluster
     }
 
@@ -55,8 +60,8 @@ impl Cluster {
     /// As [`Cluster::prepare`], for a cluster that begins with these nodes. The others know nobody but themselves.
     pub fn prepare_founded_by(founders: RangeInclusive<u64>, count: u64, more: &str) -> Cluster {
         let dir = tempfile::tempdir().expect("a temporary directory");
-        let addresses = free_addresses(count).expect("free ports");
-        let nodes = xtask_cluster::Cluster::create(dir.path(), program().get_program().as_ref(), CLUSTER, addresses);
+        let addresses = (1..=count).map(|id| (id, crate::free_address())).collect();
+        let nodes = xtask_cluster::Cluster::create(dir.path(), &program_path(), CLUSTER, addresses);
         let nodes = nodes.expect("certificates");
         for &id in nodes.addresses.keys() {
             let joins = !founders.contains(&id);
@@ -76,6 +81,11 @@ impl Cluster {
     /// The folder with everything: `node-N.toml`, `node-N.data`, `node-N.log`, `client.toml`, `certs`.
     pub fn dir(&self) -> &Path {
         self.nodes.dir()
+    }
+
+    /// A path in the cluster's directory.
+    pub fn path(&self, name: &str) -> PathBuf {
+        self.dir().join(name)
     }
 
     /// All nodes, running or not.
@@ -126,9 +136,15 @@ impl Cluster {
 
     /// Adds a line to the `[node]` section of a node's configuration file.
     pub fn set(&self, id: NodeId, line: &str) {
+        self.edit(id, "[node]\n", &format!("[node]\n{line}\n"));
+    }
+
+    /// Replaces a text that is in a node's configuration file.
+    pub fn edit(&self, id: NodeId, from: &str, to: &str) {
         let file = self.file(id, "toml");
         let text = fs::read_to_string(&file).expect("it is there");
-        fs::write(&file, text.replace("[node]\n", &format!("[node]\n{line}\n"))).expect("writable");
+        assert!(text.contains(from), "{from:?} is not in {text}");
+        fs::write(&file, text.replace(from, to)).expect("writable");
     }
 
     /// Lets a node begin a cluster at its next start, without the founders that do not answer.
@@ -146,6 +162,17 @@ impl Cluster {
         self.nodes.log(id.0).unwrap_or_default()
     }
 
+    /// Waits for a whole line with `words` in a node's log. Returns the rest of that line.
+    pub async fn prints(&self, id: NodeId, words: &str) -> String {
+        eventually(words, async || Some(self.log(id).split_once(words)?.1.split_once('\n')?.0.to_owned())).await
+    }
+
+    /// Whether a node has a process that has not exited.
+    pub fn is_running(&mut self, id: NodeId) -> bool {
+        self.nodes.wait(id.0, Duration::ZERO).expect("it can be waited for");
+        self.nodes.pid(id.0).is_some()
+    }
+
     /// Replaces a node's certificate and key by new ones with this validity.
     pub fn certify(&self, id: NodeId, validity: Duration) {
         // The program counts the validity in days.
@@ -158,6 +185,12 @@ impl Cluster {
     /// The clients' certificate.
     pub fn tls(&self) -> &TlsIdentity {
         &self.tls
+    }
+
+    /// A node's certificate, to run a node of the library in place of its process.
+    pub fn node_tls(&self, id: NodeId) -> TlsIdentity {
+        let [ca, cert, key] = self.nodes.certificate(&format!("node-{id}"));
+        TlsIdentity::load(&ca, &cert, &key).expect("a valid certificate")
     }
 
     /// Waits until a majority agrees on a leader. Returns its id.
@@ -272,25 +305,6 @@ impl Cluster {
         self.nodes.file(id.0, extension)
     }
 
-    /// Runs a command of the program with the client's file, or with that of a node. Returns its exit code, and all that
-    /// it has printed.
-    pub fn run(&self, node: Option<NodeId>, words: &[&str]) -> (i32, String) {
-        let config = node.map_or_else(|| "client.toml".into(), |id| self.file(id, "toml"));
-        let output = program().current_dir(self.dir()).args(words).arg("--config").arg(config).output();
-        let output = output.expect("the program starts");
-        (
-            output.status.code().expect("no signal"),
-            String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into(),
-        )
-    }
-
-    /// A client command of the program, to be completed and run.
-    pub fn command(&self, name: &str) -> Command {
-        let mut command = program();
-        command.arg(name).arg("--config").arg(self.dir().join("client.toml"));
-        command
-    }
-
     /// Sends a signal to a running node.
     pub fn signal(&mut self, id: NodeId, signal: Signal) {
         self.nodes.signal(id.0, signal).expect("it runs");
@@ -303,15 +317,6 @@ impl Drop for Cluster {
             eprintln!("{}", self.nodes.logs());
         }
     }
-}
-
-/// The program under test: `RAFT_TEST_PROGRAM`, a release build perhaps, or the one that was built with the tests.
-pub fn program() -> Command {
-    let program = ["RAFT_TEST_PROGRAM", "CARGO_BIN_EXE_raft-node"].into_iter().find_map(std::env::var_os);
-    let program = program.expect("cargo names the program to the tests of `raft-node`");
-    let mut command = Command::new(program);
-    command.env_remove("RAFT_CLIENT_CONFIG").env_remove("RUST_LOG");
-    command
 }
 
 /// Whether a thread is stopped, by its status in `/proc`.

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::fmt::Debug;
+use std::time::Duration;
 
 use raft_core::sim::linearizability::{self, Action, Model, Timed, Verdict};
 
@@ -29,6 +30,13 @@ impl<A> History<A> {
         self.acknowledged
     }
 
+    /// The longest time between two successive acknowledgements.
+    pub fn longest_pause(&self) -> Duration {
+        let mut times: Vec<_> = self.objects.values().flatten().filter_map(|operation| operation.returned).collect();
+        times.sort_unstable();
+        times.array_windows().map(|[earlier, later]| later.since(*earlier)).max().unwrap_or_default()
+    }
+
     /// The operations on each object, in the order in which they ended.
     pub fn objects(&self) -> &BTreeMap<String, Vec<Timed<A>>> {
         &self.objects
@@ -43,7 +51,7 @@ impl<A: Clone + Debug> History<A> {
     }
 
     #[track_caller]
-    fn check_with(&self, check: fn(&[Timed<A>], u64) -> Verdict<Timed<A>>) {
+    fn check_with(&self, check: impl Fn(&[Timed<A>], u64) -> Verdict<Timed<A>>) {
         assert!(self.acknowledged > 0, "no operation was acknowledged");
         for (object, operations) in &self.objects {
             let verdict = check(operations, BUDGET);
