@@ -4,11 +4,11 @@
 use std::env;
 use std::ops::Range;
 use std::path::Path;
-use std::process;
 
 use raft_core::{EntryKind, Membership, NodeId, Segment, SnapshotMeta, Term};
-use raft_node::kv::{Command, KvIdentity, KvOptions, KvStore};
-use raft_node::{Replies, StateMachine};
+use raft_node_api::{Replies, StateMachine};
+use raft_node_kv::{Command, KvIdentity, KvOptions, KvStore};
+use testkit::{require_strace, strace};
 
 /// Tells the process under strace where its store is.
 const DIR: &str = "RAFT_TEST_FAILING_STORE";
@@ -90,7 +90,7 @@ impl Trial {
             .args(["-e", &format!("trace={calls}"), "-e", &format!("inject={calls}:error={how}")])
             .args(paths.iter().flat_map(|path| ["-P".into(), dir.path().join(path)]))
             .arg(env::current_exe().unwrap())
-            .args(["--exact", &format!("failing_store::{}", self.test), "--nocapture"])
+            .args(["--exact", &format!("failing_disk::{}", self.test), "--nocapture"])
             .env(DIR, dir.path())
             .output()
             .unwrap();
@@ -128,18 +128,6 @@ impl Trial {
             assert_eq!(self.run("?link,linkat", error, &[]), (true, Some(LAST)), "{error}");
         }
     }
-}
-
-/// Fails the test unless strace works.
-pub(crate) fn require_strace() {
-    let can = strace().args(["-o", "/dev/null", "true"]).status().is_ok_and(|status| status.success());
-    assert!(can, "strace is not installed (`cargo xtask setup` installs it), or may not trace");
-}
-
-pub(crate) fn strace() -> process::Command {
-    let mut strace = process::Command::new("strace");
-    strace.args(["-f", "-qq"]);
-    strace
 }
 
 fn numbered(before: &str, behind: &str) -> Vec<String> {

@@ -1,0 +1,3 @@
+//! The tests of the store that need strace.
+
+mod failing_disk;
