@@ -1,87 +1,26 @@
 //! Clusters that have the same name and certificates stay apart, whatever is emptied, restored or recovered.
 
-mod conflicts;
-
 use std::fs;
-use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use raft_core::MembershipChange;
 use raft_net::founding::Stated;
-use raft_node::{App, Fatal, MemberInfo, NodeId, Replica, ReplicaBuilder, SnapshotPolicy, StartError};
-use serde::{Deserialize, Serialize};
+use raft_node_api::MemberInfo;
+use raft_node_replica::{NodeId, Replica};
+use raft_node_runtime::{Damage, Fatal, StartError};
+use testkit::apps::Notes;
+use testkit::files::copy;
+use testkit::{Site, eventually, soon};
 
-use super::groups::sleep::eventually;
-use super::replica::Site;
-
-const ALL: &[u64] = &[1, 2, 3];
-
-#[derive(Default, Serialize, Deserialize)]
-struct Notes(Vec<String>);
-
-impl App for Notes {
-    type Command = String;
-    type Reply = ();
-
-    fn apply(&mut self, note: String) {
-        self.0.push(note);
-    }
-}
-
-type Node = Replica<Notes>;
-
-/// A node that takes founders which do not answer within a second to be down, and keeps little of its log.
-fn builder(site: &Site, id: u64, voters: &[u64]) -> ReplicaBuilder<Notes> {
-    let second = Duration::from_secs(1);
-    let limits = raft_net::Limits {
-        handshake_timeout: 2 * second,
-        idle_timeout: 2 * second,
-        dial_backoff_max: second / 2,
-        ..raft_net::Limits::default()
-    };
-    let policy = SnapshotPolicy { keep_entries: 0, ..SnapshotPolicy::default() };
-    site.builder(Notes::default(), id, voters).net_limits(limits).snapshot_policy(policy)
-}
-
-async fn start(site: &Site, id: u64, voters: &[u64]) -> Node {
-    builder(site, id, voters).start().await.unwrap()
-}
-
-fn dir(site: &Site, id: u64) -> PathBuf {
-    site.dir.path().join(id.to_string())
-}
+use super::{ALL, Node, builder, dir, found, notes, start, stop, wipe};
 
 /// As an operator does who wants a cluster without a founder that is down.
 fn ask_for_cluster(site: &Site, id: u64) {
     fs::create_dir_all(dir(site, id)).and_then(|()| fs::write(dir(site, id).join("NEW_CLUSTER"), "")).unwrap();
 }
 
-fn wipe(site: &Site, ids: &[u64]) {
-    ids.iter().for_each(|id| fs::remove_dir_all(dir(site, *id)).unwrap());
-}
-
-async fn stop(nodes: impl IntoIterator<Item = Node>) {
-    for node in nodes {
-        node.shutdown().await.unwrap();
-    }
-}
-
 fn founding(node: &Node) -> Stated {
     *node.raft().foundings().own().borrow()
-}
-
-async fn notes(node: &Node) -> Vec<String> {
-    node.read(|notes| notes.0.clone()).await.unwrap()
-}
-
-/// Three founders that all have the note `old`.
-async fn found(site: &Site) -> [Node; 3] {
-    let nodes = [start(site, 1, ALL).await, start(site, 2, ALL).await, start(site, 3, ALL).await];
-    nodes[0].submit("old".into()).await.unwrap();
-    for node in &nodes {
-        assert_eq!(notes(node).await, ["old"]);
-    }
-    nodes
 }
 
 /// Waits until `node` has refused `other` for its founding.
@@ -90,7 +29,7 @@ async fn has_refused(node: &Node, other: u64) {
 }
 
 async fn assert_stops_for_recovery(node: &Node) {
-    let ended = tokio::time::timeout(Duration::from_mins(1), node.stopped()).await.expect("it stops");
+    let ended = soon("it stops", node.stopped()).await;
     assert!(matches!(ended.as_ref().map_err(|fatal| &**fatal), Err(Fatal::RecoveredElsewhere { .. })), "{ended:?}");
 }
 
@@ -103,7 +42,7 @@ async fn assert_goes_on(node: &Node) {
 
 #[tokio::test]
 async fn each_directory_with_a_command_has_the_id_and_each_founding_has_another() {
-    let site = Site::new(3);
+    let site = Site::new();
     let mut ids = Vec::new();
     for _ in 0..2 {
         let nodes = found(&site).await;
@@ -128,7 +67,7 @@ async fn each_directory_with_a_command_has_the_id_and_each_founding_has_another(
 
 #[tokio::test]
 async fn a_leader_that_appends_nothing_at_its_election_lets_no_command_wait() {
-    let site = Site::new(1);
+    let site = Site::new();
     let node = builder(&site, 1, &[1]).tune(|config| config.no_op_on_election = false).start().await.unwrap();
     node.submit("first".into()).await.unwrap();
     eventually("it is bound", async || founding(&node).id()).await;
@@ -137,7 +76,7 @@ async fn a_leader_that_appends_nothing_at_its_election_lets_no_command_wait() {
 
 #[tokio::test]
 async fn a_node_whose_file_is_damaged_finds_its_id_again() {
-    let site = Site::new(1);
+    let site = Site::new();
     let node = start(&site, 1, &[1]).await;
     node.submit("old".into()).await.unwrap();
     let id = founding(&node);
@@ -151,7 +90,7 @@ async fn a_node_whose_file_is_damaged_finds_its_id_again() {
 
 #[tokio::test]
 async fn empty_founders_wait_for_the_one_that_is_down_unless_a_cluster_is_asked_for() {
-    let site = Site::new(3);
+    let site = Site::new();
     stop(found(&site).await).await;
     wipe(&site, &[1, 2]);
     let (one, two) = (start(&site, 1, ALL).await, start(&site, 2, ALL).await);
@@ -161,7 +100,7 @@ async fn empty_founders_wait_for_the_one_that_is_down_unless_a_cluster_is_asked_
     assert!(!elected);
     eventually("it says for whom it waits", async || {
         two.raft().not_ready().await.unwrap().filter(|why| {
-            why.contains(&format!("waits for node 3 at {}.", site.address(3))) && why.contains("NEW_CLUSTER")
+            why.contains(&format!("waits for node 3 at {}.", site.address(NodeId(3)))) && why.contains("NEW_CLUSTER")
         })
     })
     .await;
@@ -177,7 +116,7 @@ async fn empty_founders_wait_for_the_one_that_is_down_unless_a_cluster_is_asked_
 
 #[tokio::test]
 async fn a_founder_that_is_late_needs_only_the_running_cluster() {
-    let site = Site::new(3);
+    let site = Site::new();
     ask_for_cluster(&site, 1);
     let (one, two) = (start(&site, 1, ALL).await, start(&site, 2, ALL).await);
     one.submit("old".into()).await.unwrap();
@@ -190,9 +129,9 @@ async fn a_founder_that_is_late_needs_only_the_running_cluster() {
 
 #[tokio::test]
 async fn a_lone_founder_that_has_lost_its_disk_begins_no_cluster_beside_its_former_members() {
-    let site = Site::new(2);
+    let site = Site::new();
     let (one, two) = (start(&site, 1, &[1]).await, start(&site, 2, &[]).await);
-    one.add_voter(NodeId(2), site.address(2)).await.unwrap();
+    one.add_voter(NodeId(2), &site.address(NodeId(2)).to_string()).await.unwrap();
     stop([one]).await;
     wipe(&site, &[1]);
     // With the usual limits, which give the former member its time on a busy machine too.
@@ -207,12 +146,12 @@ async fn a_lone_founder_that_has_lost_its_disk_begins_no_cluster_beside_its_form
 /// The leader of the second cluster is a node that the last copy has never met, and has only a snapshot to offer.
 #[tokio::test]
 async fn a_second_cluster_does_not_overwrite_the_last_copy() {
-    let site = Site::new(4);
+    let site = Site::new();
     stop(found(&site).await).await;
     wipe(&site, &[1, 2]);
     ask_for_cluster(&site, 1);
     let (one, two, four) = (start(&site, 1, ALL).await, start(&site, 2, ALL).await, start(&site, 4, &[]).await);
-    one.add_voter(NodeId(4), site.address(4)).await.unwrap();
+    one.add_voter(NodeId(4), &site.address(NodeId(4)).to_string()).await.unwrap();
     for _ in 0..20 {
         one.submit("new".into()).await.unwrap();
     }
@@ -239,7 +178,7 @@ async fn a_second_cluster_does_not_overwrite_the_last_copy() {
 
 #[tokio::test]
 async fn removed_founders_begin_no_cluster_beside_the_one_that_has_removed_them() {
-    let site = Site::new(3);
+    let site = Site::new();
     let [one, two, three] = found(&site).await;
     for id in [1, 2] {
         three.remove_member(NodeId(id)).await.unwrap();
@@ -268,9 +207,9 @@ async fn removed_founders_begin_no_cluster_beside_the_one_that_has_removed_them(
 
 #[tokio::test]
 async fn empty_founders_begin_no_cluster_beside_one_with_other_ids() {
-    let site = Site::new(7);
-    let address = site.address(3);
-    let other = builder(&site, 7, &[7]).listen(address.parse().unwrap()).peers([(NodeId(7), address)]);
+    let site = Site::new();
+    let address = site.address(NodeId(3));
+    let other = builder(&site, 7, &[7]).listen(address).peers([(NodeId(7), address.to_string())]);
     let other = other.start().await.unwrap();
     other.submit("old".into()).await.unwrap();
     let founder = start(&site, 1, ALL).await;
@@ -280,12 +219,12 @@ async fn empty_founders_begin_no_cluster_beside_one_with_other_ids() {
 
 #[tokio::test]
 async fn an_empty_founder_that_has_stood_for_election_alone_is_kept_out_too() {
-    let site = Site::new(3);
+    let site = Site::new();
     stop(found(&site).await).await;
     wipe(&site, &[1]);
     ask_for_cluster(&site, 1);
     let one = builder(&site, 1, ALL).tune(|config| config.pre_vote = false).start().await.unwrap();
-    eventually("it has a term", async || (one.raft().status().await.unwrap().current_term.0 > 0).then_some(())).await;
+    eventually("it has a term", async || one.raft().status().await.unwrap().current_term.0 > 0).await;
     let three = start(&site, 3, ALL).await;
     eventually("it is kept out", async || one.raft().standing().borrow().kept_out_by).await;
     stop([one, three]).await;
@@ -293,7 +232,7 @@ async fn an_empty_founder_that_has_stood_for_election_alone_is_kept_out_too() {
 
 #[tokio::test]
 async fn the_former_majority_stops_for_a_recovered_node_and_keeps_its_files() {
-    let site = Site::new(3);
+    let site = Site::new();
     let [one, two, three] = found(&site).await;
     let before = founding(&three);
     stop([three]).await;
@@ -318,7 +257,7 @@ async fn the_former_majority_stops_for_a_recovered_node_and_keeps_its_files() {
     // A node that joins replays the former id, and does not take it.
     wipe(&site, &[2]);
     let two = start(&site, 2, &[]).await;
-    three.add_voter(NodeId(2), site.address(2)).await.unwrap();
+    three.add_voter(NodeId(2), &site.address(NodeId(2)).to_string()).await.unwrap();
     assert_eq!(founding(&two), founding(&three));
     stop([two, three]).await;
 
@@ -329,25 +268,21 @@ async fn the_former_majority_stops_for_a_recovered_node_and_keeps_its_files() {
     stop([one]).await;
 }
 
-fn copy(from: &Path, to: &Path) {
-    assert!(std::process::Command::new("cp").arg("-a").args([from, to]).status().unwrap().success());
-}
-
 #[tokio::test]
 async fn a_copy_at_another_address_stops_nobody_even_if_its_address_is_added() {
-    let site = Site::new(4);
+    let site = Site::new();
     let [one, two, three] = found(&site).await;
     stop([three, two]).await;
     copy(&dir(&site, 3), &dir(&site, 4));
-    let elsewhere = || builder(&site, 3, ALL).data_dir(dir(&site, 4)).listen(site.address(4).parse().unwrap());
+    let elsewhere = || builder(&site, 3, ALL).data_dir(dir(&site, 4)).listen(site.address(NodeId(4)));
     elsewhere().force(true).survivor().unwrap().recover().unwrap();
     let copy = elsewhere().start().await.unwrap();
     // Its settings lead node 2 to the copy, but its log does not.
-    let two = builder(&site, 2, ALL).peers([(NodeId(3), site.address(4))]).start().await.unwrap();
+    let two = builder(&site, 2, ALL).peers([(NodeId(3), site.address(NodeId(4)).to_string())]).start().await.unwrap();
     has_refused(&copy, 2).await;
     assert_goes_on(&two).await;
 
-    let info = MemberInfo::at(site.address(4)).encode();
+    let info = MemberInfo::at(site.address(NodeId(4)).to_string()).encode();
     let change = MembershipChange::new().learner(NodeId(4)).info(NodeId(4), info);
     eventually("the address is added", async || {
         let _ = one.raft().change_membership(change.clone()).await;
@@ -362,10 +297,10 @@ async fn a_copy_at_another_address_stops_nobody_even_if_its_address_is_added() {
 
 #[tokio::test]
 async fn a_member_that_may_have_missed_a_removal_can_be_started_again() {
-    let site = Site::new(4);
+    let site = Site::new();
     let [one, two, three] = found(&site).await;
     let four = start(&site, 4, &[]).await;
-    one.add_voter(NodeId(4), site.address(4)).await.unwrap();
+    one.add_voter(NodeId(4), &site.address(NodeId(4)).to_string()).await.unwrap();
     stop([two]).await;
     one.remove_member(NodeId(3)).await.unwrap();
     stop([one, three, four]).await;
@@ -380,7 +315,7 @@ async fn a_member_that_may_have_missed_a_removal_can_be_started_again() {
 /// Three founders, of which the third is stopped, and restored from its backup as if it could not reach the others.
 async fn found_and_restore(site: &Site) -> [Node; 2] {
     let [one, two, three] = found(site).await;
-    let backup = site.dir.path().join("backup");
+    let backup = site.dir().join("backup");
     three.back_up(&backup).await.unwrap();
     stop([three]).await;
     wipe(site, &[3]);
@@ -389,13 +324,13 @@ async fn found_and_restore(site: &Site) -> [Node; 2] {
 }
 
 async fn assert_stops_for_original(node: &Node) {
-    let ended = tokio::time::timeout(Duration::from_mins(1), node.stopped()).await.expect("it stops");
+    let ended = soon("it stops", node.stopped()).await;
     assert!(matches!(ended.as_ref().map_err(|fatal| &**fatal), Err(Fatal::OriginalGoesOn { .. })), "{ended:?}");
 }
 
 #[tokio::test]
 async fn a_restored_node_stops_beside_the_original_that_was_serving_first() {
-    let site = Site::new(3);
+    let site = Site::new();
     let [one, two] = found_and_restore(&site).await;
     assert_goes_on(&one).await;
     let restored = start(&site, 3, ALL).await;
@@ -407,14 +342,14 @@ async fn a_restored_node_stops_beside_the_original_that_was_serving_first() {
 
 #[tokio::test]
 async fn all_members_of_a_restored_cluster_stop_when_one_of_them_meets_the_original() {
-    let site = Site::new(5);
+    let site = Site::new();
     let [one, two] = found_and_restore(&site).await;
     assert_goes_on(&one).await;
     // The restored cluster grows where the original cannot find it.
-    let hidden = builder(&site, 3, &[3]).listen(site.address(5).parse().unwrap());
-    let hidden = hidden.peers([(NodeId(3), site.address(5))]).start().await.unwrap();
+    let hidden = builder(&site, 3, &[3]).listen(site.address(NodeId(5)));
+    let hidden = hidden.peers([(NodeId(3), site.address(NodeId(5)).to_string())]).start().await.unwrap();
     let four = start(&site, 4, &[]).await;
-    hidden.add_voter(NodeId(4), site.address(4)).await.unwrap();
+    hidden.add_voter(NodeId(4), &site.address(NodeId(4)).to_string()).await.unwrap();
     stop([hidden]).await;
     let three = start(&site, 3, ALL).await;
     assert_stops_for_original(&three).await;
@@ -425,7 +360,7 @@ async fn all_members_of_a_restored_cluster_stop_when_one_of_them_meets_the_origi
 
 #[tokio::test]
 async fn former_members_that_return_stop_for_the_restored_node() {
-    let site = Site::new(3);
+    let site = Site::new();
     stop(found_and_restore(&site).await).await;
     let restored = start(&site, 3, ALL).await;
     assert_goes_on(&restored).await;
@@ -438,7 +373,7 @@ async fn former_members_that_return_stop_for_the_restored_node() {
 
 #[tokio::test]
 async fn a_founding_id_that_cannot_be_stored_is_stored_later() {
-    let site = Site::new(1);
+    let site = Site::new();
     let obstacle = dir(&site, 1).join("founding.tmp");
     fs::create_dir_all(&obstacle).unwrap();
     let node = start(&site, 1, &[1]).await;
@@ -446,14 +381,14 @@ async fn a_founding_id_that_cannot_be_stored_is_stored_later() {
     let stored = || raft_node_runtime::founding::stored(&dir(&site, 1)).unwrap();
     assert_eq!(stored(), Stated::Nothing);
     fs::remove_dir(obstacle).unwrap();
-    eventually("it is stored", async || (stored() == founding(&node)).then_some(())).await;
+    eventually("it is stored", async || stored() == founding(&node)).await;
     stop([node]).await;
 }
 
 /// The second cluster has a founder with the damaged node's id, and would remove that on its word.
 #[tokio::test]
 async fn a_damaged_node_is_not_rebuilt_from_a_second_cluster() {
-    let site = Site::new(3);
+    let site = Site::new();
     let start = async |id| Replica::start_with_repair(|| builder(&site, id, ALL)).await;
     let nodes = [start(1).await.unwrap(), start(2).await.unwrap(), start(3).await.unwrap()];
     nodes[0].submit("old".into()).await.unwrap();
@@ -463,7 +398,7 @@ async fn a_damaged_node_is_not_rebuilt_from_a_second_cluster() {
     ask_for_cluster(&site, 1);
     let (one, two) = (start(1).await.unwrap(), start(2).await.unwrap());
     one.submit("new".into()).await.unwrap();
-    raft_node::Damage::record(&dir(&site, 3), "a block is wrong");
+    Damage::record(&dir(&site, 3), "a block is wrong");
     tokio::select! {
         repaired = start(3) => panic!("the repair has ended: {:?}", repaired.map(drop)),
         () = has_refused(&one, 3) => {}

@@ -1,36 +1,33 @@
 //! Copies of a node's files: taken while it runs, or put back over newer files.
 
-use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use raft_core::NodeId;
 use raft_node::Consistency;
+use testkit::Cluster;
+use testkit::files::{contents, copy, replace};
 
-use crate::cluster::Cluster;
-use crate::damage::copy;
-use crate::members::member;
+use super::KEEPS_NO_LOG;
 
 /// The first has the engine RocksDB, and the second a journal.
 const NODES: [NodeId; 2] = [NodeId(1), NodeId(2)];
 
 /// A cluster of this node alone, which has the key `before`.
 async fn lone(id: NodeId) -> Cluster {
-    let mut cluster = Cluster::prepare_founded_by(id.0..=id.0, id.0, "[snapshot]\nkeep_entries = 1\nlag_bytes = 0\n");
+    let mut cluster = Cluster::prepare_founded_by(id.0..=id.0, id.0, KEEPS_NO_LOG);
     cluster.spawn(id);
     put(&cluster, id, "before").await;
     cluster
 }
 
 async fn put(cluster: &Cluster, id: NodeId, key: &str) -> u64 {
-    let client = cluster.client_with(|config| config.nodes.retain(|node, _| *node == id));
-    client.put(key.as_bytes(), b"").await.unwrap()
+    cluster.client_of(id).put(key.as_bytes(), b"").await.unwrap()
 }
 
 async fn has(cluster: &Cluster, id: NodeId, key: &str) -> bool {
-    let client = cluster.client_with(|config| config.nodes.retain(|node, _| *node == id));
-    client.get(key.as_bytes(), Consistency::Linearizable).await.unwrap().is_some()
+    cluster.client_of(id).get(key.as_bytes(), Consistency::Linearizable).await.unwrap().is_some()
 }
 
 /// A copy of the node's directory as it is at one moment.
@@ -45,19 +42,6 @@ fn copy_over(from: &Path, to: &Path) {
     assert!(Command::new("cp").arg("-r").arg(from.join(".")).arg(to).status().unwrap().success());
 }
 
-/// The files below `dir`.
-fn tree(dir: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
-    let mut files = BTreeMap::new();
-    for path in fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path()) {
-        if path.is_dir() {
-            files.extend(tree(&path));
-        } else {
-            files.insert(path.clone(), fs::read(path).unwrap());
-        }
-    }
-    files
-}
-
 #[tokio::test]
 async fn an_older_copy_over_the_files_of_a_later_start_is_refused_unchanged() {
     for id in NODES {
@@ -68,13 +52,12 @@ async fn an_older_copy_over_the_files_of_a_later_start_is_refused_unchanged() {
         put(&cluster, id, "after").await;
         assert!(cluster.terminate(id).success());
         copy_over(&older, &data);
-        let before = tree(&data);
-        for command in [&["serve"][..], &["recover", "--force"]] {
-            let (code, said) = cluster.run(Some(id), command);
-            assert!(code == 1 && said.contains("mixes an older copy with newer files"), "{said}");
-            assert!(tree(&data) == before, "{command:?} has changed a file");
+        let before = contents(&data);
+        for command in ["serve", "recover --force"] {
+            cluster.run_on(id, command).assert_says(1, "mixes an older copy with newer files");
+            assert!(contents(&data) == before, "{command:?} has changed a file");
         }
-        fs::remove_dir_all(&data).and_then(|()| fs::rename(older, &data)).unwrap();
+        replace(&data, &older);
         cluster.restart(id).await;
         assert!(has(&cluster, id, "before").await);
     }
@@ -86,7 +69,7 @@ async fn a_lone_node_goes_on_from_a_newer_snapshot_that_lies_beside_an_older_cop
     let mut cluster = lone(id).await;
     let older = copy_of_running(&mut cluster, id);
     put(&cluster, id, "after").await;
-    assert_eq!(cluster.run(None, &["snapshot", "--node", "2"]).0, 0);
+    cluster.run("snapshot --node 2").assert_code(0);
     cluster.kill(id);
     copy_over(&older, &cluster.file(id, "data"));
     cluster.restart(id).await;
@@ -103,7 +86,7 @@ fn as_if_copied_slowly(cluster: &mut Cluster, id: NodeId, older: &Path, later: &
         }
         fs::rename(data.join(part), older.join(part)).unwrap();
     }
-    fs::remove_dir_all(&data).and_then(|()| fs::rename(older, &data)).unwrap();
+    replace(&data, older);
 }
 
 #[tokio::test]
@@ -115,13 +98,11 @@ async fn a_slow_copy_is_recovered_with_a_higher_revision_and_says_what_it_lacks(
         let given_out = put(&cluster, id, "after").await;
         as_if_copied_slowly(&mut cluster, id, &older, later);
 
-        let (code, said) = cluster.run(Some(id), &["recover"]);
-        assert!(code == 6 && said.contains("the log lacks its end"), "{later:?}: {said}");
+        let said = cluster.run_on(id, "recover").assert_says(6, "the log lacks its end").text();
         assert_eq!(said.contains(&format!(" to {given_out}.")), !has_after, "{said}");
-        let (code, said) = cluster.run(Some(id), &["serve"]);
-        assert!(code == 1, "looking has not made it start: {said}");
-        let (code, said) = cluster.run(Some(id), &["recover", "--force"]);
-        assert!(code == 0 && said.contains("the log lacks its end"), "{later:?}: {said}");
+        // Looking has not made it start.
+        cluster.run_on(id, "serve").assert_code(1);
+        cluster.run_on(id, "recover --force").assert_says(0, "the log lacks its end");
 
         cluster.restart(id).await;
         assert_eq!([has(&cluster, id, "before").await, has(&cluster, id, "after").await], [true, has_after]);
@@ -137,10 +118,8 @@ async fn a_copy_whose_store_names_a_file_of_a_later_flush_is_recovered_from_its_
     put(&cluster, id, "after").await;
     let manifest = format!("kv/{}", fs::read_to_string(older.join("kv/CURRENT")).unwrap().trim());
     as_if_copied_slowly(&mut cluster, id, &older, &[&manifest, "log", "log.mark"]);
-    let (code, said) = cluster.run(Some(id), &["serve"]);
-    assert!(code == 1 && said.contains("also accepts a copy"), "{said}");
-    let (code, said) = cluster.run(Some(id), &["recover", "--force"]);
-    assert_eq!(code, 0, "{said}");
+    cluster.run_on(id, "serve").assert_says(1, "also accepts a copy");
+    cluster.run_on(id, "recover --force").assert_code(0);
     cluster.restart(id).await;
     assert!(has(&cluster, id, "before").await && has(&cluster, id, "after").await);
 }
@@ -149,39 +128,19 @@ async fn a_copy_whose_store_names_a_file_of_a_later_flush_is_recovered_from_its_
 async fn a_copy_whose_log_was_compacted_beyond_its_store_is_recovered_from_the_store() {
     for id in NODES {
         let mut cluster = lone(id).await;
-        let compact = |cluster: &Cluster| cluster.run(None, &["snapshot", "--node", &id.to_string()]).0;
         assert!(cluster.terminate(id).success());
         cluster.restart(id).await;
         let older = copy_of_running(&mut cluster, id);
         let mut given_out = 0;
         for _ in 0..5 {
             given_out = put(&cluster, id, "after").await;
-            assert_eq!(compact(&cluster), 0);
+            cluster.run(&format!("snapshot --node {id}")).assert_code(0);
         }
         as_if_copied_slowly(&mut cluster, id, &older, &["log", "log.mark", "digest"]);
-        assert_eq!(cluster.run(Some(id), &["serve"]).0, 1);
-        let (code, said) = cluster.run(Some(id), &["recover", "--force"]);
-        assert!(code == 0 && said.contains("the log begins later than the store ends"), "{said}");
+        cluster.run_on(id, "serve").assert_code(1);
+        cluster.run_on(id, "recover --force").assert_says(0, "the log begins later than the store ends");
         cluster.restart(id).await;
         assert!(has(&cluster, id, "before").await && !has(&cluster, id, "after").await);
         assert!(put(&cluster, id, "next").await > given_out + 1_000_000);
     }
-}
-
-#[tokio::test]
-async fn a_copy_of_the_only_voter_gets_a_raised_revision_also_if_it_has_a_learner() {
-    let (id, learner) = (NodeId(1), NodeId(2));
-    let mut cluster = Cluster::prepare_to_grow(1, 2, "");
-    cluster.restart(id).await;
-    cluster.restart(learner).await;
-    put(&cluster, id, "before").await;
-    member(&cluster, &["add", "2", &cluster.address(learner), "--learner"]).await.unwrap();
-    let older = copy_of_running(&mut cluster, id);
-    let known = put(&cluster, id, "lost").await;
-    [id, learner].into_iter().for_each(|id| cluster.kill(id));
-    cluster.wipe(id);
-    fs::rename(older, cluster.file(id, "data")).unwrap();
-    assert_eq!(cluster.run(Some(id), &["recover", "--force"]).0, 0);
-    cluster.restart(id).await;
-    assert!(put(&cluster, id, "after").await > known + 1_000_000_000);
 }

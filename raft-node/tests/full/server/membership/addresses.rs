@@ -1,26 +1,19 @@
 //! Nodes that come back with another address or name.
 
-use std::time::{Duration, Instant};
-
 use raft_core::NodeId;
 use raft_node::Consistency;
 use raft_node::client::protocol::Member;
-
-use super::cluster::Cluster;
-use super::members::member;
+use testkit::{Cluster, eventually, has_status};
 
 /// Waits until the membership has an entry for this node that satisfies `what`, as all running nodes know it.
 async fn log_says(cluster: &Cluster, id: NodeId, what: impl Fn(&Member) -> bool) {
-    let start = Instant::now();
-    loop {
-        let answers = cluster.client().status_of_all().await;
+    let client = cluster.client();
+    eventually("all nodes have the member's entry", async || {
+        let answers = client.status_of_all().await;
         let said: Vec<_> = answers.values().flatten().map(|status| status.members.get(&id)).collect();
-        if !said.is_empty() && said.iter().all(|member| member.is_some_and(&what)) {
-            return;
-        }
-        assert!(start.elapsed() < Duration::from_secs(30), "of node {id} it says {said:?}");
-        tokio::time::sleep(Duration::from_millis(50)).await;
-    }
+        (!said.is_empty() && said.iter().all(|member| member.is_some_and(&what))).ok_or_else(|| format!("{said:?}"))
+    })
+    .await;
 }
 
 /// A cluster forms again although all its nodes have moved, and its compacted log has their old addresses only.
@@ -31,18 +24,14 @@ async fn a_cluster_that_has_moved_as_a_whole_forms_again() {
     for n in 0..50_u32 {
         client.put(&n.to_be_bytes(), b"value").await.expect("written");
     }
-    let made = cluster.command("snapshot").output().expect("it runs");
-    assert!(made.status.success(), "{}", String::from_utf8_lossy(&made.stderr));
-    let start = Instant::now();
-    while !client.status_of_all().await.values().flatten().all(|status| status.metrics["log.start"] > 10) {
-        assert!(start.elapsed() < Duration::from_secs(30), "the logs are not compacted");
-        tokio::time::sleep(Duration::from_millis(50)).await;
-    }
+    cluster.run("snapshot").assert_code(0);
     let ids = cluster.ids();
-    ids.iter().for_each(|id| cluster.kill(*id));
+    for id in &ids {
+        has_status(&client, *id, "the log is compacted", |status| status.metrics["log.start"] > 10).await;
+    }
+    cluster.kill_all();
     cluster.relocate(&ids, &ids);
-    ids.iter().for_each(|id| cluster.spawn(*id));
-    cluster.leader().await;
+    cluster.start_all().await;
     let found = cluster.client().get(&7_u32.to_be_bytes(), Consistency::Linearizable).await.expect("read");
     assert_eq!(&found.expect("kept").value[..], b"value");
     for id in ids {
@@ -72,9 +61,8 @@ async fn a_node_that_has_moved_says_so_itself() {
     cluster.kill(leader);
     cluster.restart(leader).await;
     cluster.leader().await;
-    let updated = member(&cluster, &["update", "2", "--name", "tokyo-2"]).await;
-    assert!(updated.is_ok(), "{updated:?}");
-    let listed = member(&cluster, &["list"]).await.expect("a list");
+    cluster.run("member update 2 --name tokyo-2").assert_code(0);
+    let listed = cluster.run("member list").assert_code(0).stdout;
     let rows: Vec<Vec<&str>> = listed.lines().map(|line| line.split_whitespace().take(4).collect()).collect();
     for (id, name) in [(1, "berlin-1"), (2, "tokyo-2"), (3, "berlin-3")] {
         assert_eq!(rows[id], [&*id.to_string(), name, "voter", &cluster.address(NodeId(id as u64))], "{listed}");

@@ -1,30 +1,17 @@
 //! The program and its clients beside a second cluster: one that was restored, recovered or begun anew.
 
 use std::fs;
-use std::path::Path;
 use std::time::Duration;
 
 use raft_core::NodeId;
 use raft_node::Consistency;
 use raft_node::client::{Client, Error};
+use testkit::{Cluster, catches_up, eventually};
 
-use super::cluster::{Cluster, program};
-use super::members::catches_up;
-
-/// Runs a command with the file of a node. Returns whether it has succeeded, and what it has printed.
-fn run(cluster: &Cluster, id: NodeId, command: &str, argument: impl AsRef<Path>) -> (bool, String) {
-    let mut program = program();
-    program.arg(command).arg("--config").arg(cluster.file(id, "toml")).arg(argument.as_ref());
-    let output = program.output().expect("it runs");
-    (output.status.success(), String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned())
-}
-
-async fn back_up(cluster: &Cluster, id: NodeId) -> std::path::PathBuf {
-    let file = cluster.dir().join("backup");
+/// Makes the file `backup` in the cluster's directory.
+async fn back_up(cluster: &Cluster, id: NodeId) {
     cluster.client().snapshot(id, Duration::from_secs(30)).await.expect("made");
-    let (is_done, text) = run(cluster, id, "backup", &file);
-    assert!(is_done, "{text}");
-    file
+    cluster.run_on(id, "backup backup").assert_code(0);
 }
 
 async fn value(client: &Client) -> Result<Option<Vec<u8>>, Error> {
@@ -36,28 +23,26 @@ async fn a_backup_is_restored_beside_a_leader_only_at_another_address() {
     let mut cluster = Cluster::start(3).await;
     let id = NodeId(1);
     cluster.client().put(b"k", b"old").await.expect("written");
-    let backup = back_up(&cluster, id).await;
+    back_up(&cluster, id).await;
     cluster.kill(id);
     cluster.wipe(id);
-    let (is_done, text) = run(&cluster, id, "restore", &backup);
-    assert!(!is_done && text.contains("leads a cluster that has or had a member at this node's address"), "{text}");
+    cluster
+        .run_on(id, "restore backup")
+        .assert_says(1, "leads a cluster that has or had a member at this node's address");
     assert!(!cluster.file(id, "data").exists());
 
     let client = cluster.client();
     client.put(b"k", b"new").await.expect("written");
     cluster.relocate(&[id], &[id]);
-    let (is_done, text) = run(&cluster, id, "restore", &backup);
-    assert!(is_done, "{text}");
+    cluster.run_on(id, "restore backup").assert_code(0);
     cluster.restart(id).await;
     // A client that learns of the drill stays with its cluster, and the drill goes on.
     client.add_node(id, cluster.address(id));
-    let refused = loop {
+    let refused = eventually("the client compares the clusters", async || {
         let outcome = client.read_at(id, bytes::Bytes::new(), Consistency::Stale).await;
-        let why = outcome.expect_err("it is of another cluster").to_string();
-        if why.contains("founding id") {
-            break why;
-        }
-    };
+        Some(outcome.expect_err("it is of another cluster").to_string()).filter(|why| why.contains("founding id"))
+    })
+    .await;
     assert!(refused.contains("belongs to a separate cluster"), "{refused}");
     assert_eq!(value(&client).await, Ok(Some(b"new".to_vec())));
 }
@@ -68,7 +53,7 @@ async fn a_client_follows_a_restore_but_not_a_cluster_that_began_anew() {
     let id = NodeId(1);
     let client = cluster.client();
     client.put(b"k", b"old").await.expect("written");
-    let backup = back_up(&cluster, id).await;
+    back_up(&cluster, id).await;
     cluster.kill(id);
     cluster.wipe(id);
     cluster.restart(id).await;
@@ -79,8 +64,7 @@ async fn a_client_follows_a_restore_but_not_a_cluster_that_began_anew() {
     for _ in 0..2 {
         cluster.kill(id);
         cluster.wipe(id);
-        let (is_done, text) = run(&cluster, id, "restore", &backup);
-        assert!(is_done, "{text}");
+        cluster.run_on(id, "restore backup").assert_code(0);
         cluster.restart(id).await;
         cluster.leader().await;
         assert_eq!(value(&client).await, Ok(Some(b"old".to_vec())));
@@ -91,7 +75,7 @@ async fn a_client_follows_a_restore_but_not_a_cluster_that_began_anew() {
 async fn a_node_is_not_recovered_while_a_survivor_has_more() {
     let mut cluster = Cluster::start(3).await;
     let leader = cluster.leader().await;
-    let others: Vec<_> = cluster.ids().into_iter().filter(|id| *id != leader).collect();
+    let others = cluster.others(leader);
     let (behind, newer) = (others[0], others[1]);
     let client = cluster.client();
     client.put(b"k", b"old").await.expect("written");
@@ -100,20 +84,17 @@ async fn a_node_is_not_recovered_while_a_survivor_has_more() {
     client.put(b"k", b"new").await.expect("written");
     client.read_at(newer, bytes::Bytes::new(), Consistency::Linearizable).await.expect("it knows of the commit");
     cluster.kill(leader);
-    fs::remove_dir_all(cluster.file(leader, "data")).expect("removed");
-    let (is_done, text) = run(&cluster, behind, "recover", "--force");
+    cluster.wipe(leader);
     let named = format!("node {newer} at {} has entries that this node lacks", cluster.address(newer));
-    assert!(!is_done && text.contains(&named), "{text}");
+    cluster.run_on(behind, "recover --force").assert_says(1, &named);
 
     cluster.terminate(newer);
     cluster.restart(behind).await;
-    let (is_done, text) = run(&cluster, newer, "recover", "--force");
-    assert!(is_done, "{text}");
+    cluster.run_on(newer, "recover --force").assert_code(0);
 
     cluster.kill(behind);
     cluster.restart(newer).await;
-    let (is_done, text) = run(&cluster, behind, "recover", "--force");
-    assert!(!is_done && text.contains("has been recovered or restored already"), "{text}");
+    cluster.run_on(behind, "recover --force").assert_says(1, "has been recovered or restored already");
 }
 
 #[tokio::test]
@@ -122,13 +103,11 @@ async fn a_node_that_cannot_resolve_a_peer_is_recovered_only_with_the_override()
     let (id, file) = (NodeId(1), cluster.file(NodeId(1), "toml"));
     cluster.client().put(b"k", b"old").await.expect("written");
     catches_up(&cluster.client(), id).await;
-    cluster.ids().into_iter().for_each(|id| cluster.kill(id));
+    cluster.kill_all();
     let text = fs::read_to_string(&file).expect("read").replace(&cluster.address(NodeId(2)), "gone.invalid:7400");
     fs::write(&file, text).expect("written");
-    let (code, text) = cluster.run(Some(id), &["recover", "--force"]);
-    assert!(code == 1 && text.contains("cannot resolve") && text.contains("--assume-lost"), "{text}");
-    let (code, text) = cluster.run(Some(id), &["recover", "--force", "--assume-lost"]);
-    assert_eq!(code, 0, "{text}");
+    cluster.run_on(id, "recover --force").assert_says(1, "cannot resolve").assert_says(1, "--assume-lost");
+    cluster.run_on(id, "recover --force --assume-lost").assert_code(0);
 }
 
 #[tokio::test]
@@ -137,7 +116,7 @@ async fn a_client_does_not_stay_with_a_node_that_has_never_served_it() {
     let (old, others) = (NodeId(1), [NodeId(2), NodeId(3)]);
     cluster.client().put(b"k", b"old").await.expect("written");
     catches_up(&cluster.client(), old).await;
-    cluster.ids().into_iter().for_each(|id| cluster.kill(id));
+    cluster.kill_all();
     for id in others {
         cluster.wipe(id);
         cluster.ask_for_cluster(id);
@@ -157,12 +136,11 @@ async fn a_restore_asks_the_listed_peers_also_if_the_backup_has_other_addresses(
     let mut cluster = Cluster::start(3).await;
     let (id, all) = (NodeId(1), cluster.ids());
     cluster.client().put(b"k", b"old").await.expect("written");
-    let backup = back_up(&cluster, id).await;
-    all.iter().for_each(|id| cluster.kill(*id));
+    back_up(&cluster, id).await;
+    cluster.kill_all();
     cluster.wipe(id);
     cluster.relocate(&all[1..], &all);
     all[1..].iter().for_each(|id| cluster.spawn(*id));
     cluster.leader().await;
-    let (is_done, text) = run(&cluster, id, "restore", &backup);
-    assert!(!is_done && text.contains("so nothing was restored"), "{text}");
+    cluster.run_on(id, "restore backup").assert_says(1, "so nothing was restored");
 }

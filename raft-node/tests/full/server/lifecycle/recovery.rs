@@ -7,28 +7,11 @@ use raft_core::NodeId;
 use raft_node::Consistency;
 use raft_storage::Engine;
 use serde_json::Value;
-
-use super::cluster::{Cluster, program};
-use super::members::{add_when_up, catches_up, member};
-use super::refusals::says;
+use testkit::{Cluster, Run as _, catches_up};
 
 /// Settings with which the beginning of the log is soon compacted.
 const OFTEN: &str = "[snapshot]\nbytes = 65536\nkeep_entries = 10\nkeep_bytes = 16384\n";
 const KEYS: u32 = 200;
-
-/// Runs `raft-node recover` and returns its exit code and what it prints.
-fn recover(cluster: &Cluster, id: NodeId, more: &[&str]) -> (i32, String) {
-    let mut command = program();
-    command.arg("recover").arg("--config").arg(cluster.file(id, "toml")).args(more);
-    let output = command.output().expect("it runs");
-    let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
-    (output.status.code().expect("no signal"), text)
-}
-
-fn recover_as_json(cluster: &Cluster, id: NodeId, more: &[&str]) -> (i32, Value) {
-    let (code, text) = recover(cluster, id, &[&["--json"], more].concat());
-    (code, serde_json::from_str(&text).unwrap_or_else(|error| panic!("{error}: {text}")))
-}
 
 #[tokio::test]
 async fn the_last_of_three_disks_carries_on_with_a_journal() {
@@ -56,19 +39,17 @@ async fn one_is_left(kept: u64) {
     fs::rename(cluster.file(other, "data"), &aside).expect("renamed");
     cluster.wipe(lost);
 
-    let (code, text) = recover(&cluster, kept, &["--force"]);
-    assert!(code == 1 && text.contains(&format!("node {kept} runs, and has to be stopped first")), "{code} {text}");
+    cluster.run_on(kept, "recover --force").assert_says(1, &format!("node {kept} runs, and has to be stopped first"));
     cluster.terminate(kept);
-    let (code, text) = recover(&cluster, kept, &[]);
-    assert!(code == 6 && text.contains("Nothing was changed") && text.contains("--join"), "{code} {text}");
-    let (code, found) = recover_as_json(&cluster, kept, &[]);
-    assert_eq!((code, &found["recovered"], &found["voters"]), (6, &false.into(), &vec![1, 2, 3].into()), "{found}");
+    cluster.run_on(kept, "recover").assert_says(6, "Nothing was changed").assert_says(6, "--join");
+    let found = cluster.run_on(kept, "recover --json").assert_code(6).json();
+    assert_eq!((&found["recovered"], &found["voters"]), (&false.into(), &vec![1, 2, 3].into()), "{found}");
     assert!(found["last_index"].as_u64() >= Some(KEYS.into()), "{found}");
-    let (code, done) = recover_as_json(&cluster, kept, &["--force"]);
-    assert_eq!((code, &done["recovered"], &done["lost"]), (0, &true.into(), &vec![other.0, lost.0].into()), "{done}");
+    let done = cluster.run_on(kept, "recover --json --force").assert_code(0).json();
+    assert_eq!((&done["recovered"], &done["lost"]), (&true.into(), &vec![other.0, lost.0].into()), "{done}");
     assert_eq!(done["last_index"], found["last_index"], "it has only looked before");
-    let (code, again) = recover_as_json(&cluster, kept, &["--force"]);
-    assert_eq!((code, &again["recovered"], &again["only_voter"]), (0, &false.into(), &true.into()), "{again}");
+    let again = cluster.run_on(kept, "recover --json --force").assert_code(0).json();
+    assert_eq!((&again["recovered"], &again["only_voter"]), (&false.into(), &true.into()), "{again}");
 
     cluster.restart(kept).await;
     assert_eq!(cluster.leader().await, kept);
@@ -78,14 +59,14 @@ async fn one_is_left(kept: u64) {
     // A node that comes back with its old disk stops, and changes nothing.
     fs::rename(&aside, cluster.file(other, "data")).expect("renamed");
     cluster.restart(other).await;
-    says(&cluster, other, "separate clusters").await;
+    cluster.is_not_ready(other, "separate clusters").await;
     assert!(!cluster.ended(other).success() && cluster.log(other).contains("was recovered from this cluster"));
     assert!(cluster.file(other, "data").join("log").exists());
     cluster.client().put(b"k", b"2").await.expect("it goes on alone");
     cluster.wipe(other);
     for id in [other, lost] {
         cluster.spawn_joining(id);
-        add_when_up(&cluster, id).await;
+        cluster.add_voter(id).await;
     }
     let client = cluster.client();
     client.put(b"k", b"3").await.expect("written");
@@ -101,11 +82,8 @@ async fn one_is_left(kept: u64) {
 async fn a_node_that_had_joined_before_a_recovery_is_not_added_with_its_old_log() {
     let (kept, joined) = (NodeId(1), NodeId(4));
     let mut cluster = Cluster::prepare_to_grow(3, 4, "");
-    for id in (1..=4).map(NodeId) {
-        cluster.spawn(id);
-    }
-    cluster.leader().await;
-    add_when_up(&cluster, joined).await;
+    cluster.start_all().await;
+    cluster.add_voter(joined).await;
     catches_up(&cluster.client(), kept).await;
     cluster.kill(kept);
     cluster.client().put(b"k", b"is lost").await.expect("written");
@@ -114,7 +92,7 @@ async fn a_node_that_had_joined_before_a_recovery_is_not_added_with_its_old_log(
     for id in [2, 3].map(NodeId) {
         cluster.kill(id);
     }
-    assert_eq!(recover(&cluster, kept, &["--force"]).0, 0);
+    cluster.run_on(kept, "recover --force").assert_code(0);
     cluster.restart(kept).await;
     let client = cluster.client();
     for _ in 0..10 {
@@ -126,12 +104,9 @@ async fn a_node_that_had_joined_before_a_recovery_is_not_added_with_its_old_log(
     cluster.restart(kept).await;
     cluster.restart(joined).await;
     let client = cluster.client();
-    let added = member(&cluster, &["add", "4", &cluster.address(joined), "--wait", "3s"]).await;
+    let added = cluster.run(&format!("member add 4 {} --wait 3s", cluster.address(joined)));
     client.put(b"k", b"2").await.expect("it goes on alone");
-    assert!(
-        added.as_ref().is_err_and(|why| format!("{why:?}").contains("before the cluster was recovered")),
-        "{added:?}"
-    );
+    added.assert_says(1, "before the cluster was recovered");
 }
 
 #[tokio::test]
@@ -140,9 +115,9 @@ async fn a_node_is_not_recovered_while_the_others_have_a_leader_or_elect_one() {
     cluster.client().put(b"k", b"1").await.expect("written");
     let killed = cluster.leader().await;
     cluster.kill(killed);
-    let (code, text) = recover(&cluster, killed, &["--force"]);
+    let text = cluster.run_on(killed, "recover --force").assert_code(1).text();
     let names = |id: &NodeId| text.contains(&format!("node {id} at {} leads this cluster", cluster.address(*id)));
-    assert!(code == 1 && cluster.ids().iter().any(names), "{code} {text}");
+    assert!(cluster.ids().iter().any(names), "{text}");
     cluster.restart(killed).await;
     catches_up(&cluster.client(), killed).await;
 }
@@ -159,8 +134,7 @@ async fn has_everything(cluster: &Cluster) {
 #[tokio::test]
 async fn where_there_is_nothing_there_is_nothing_to_recover() {
     let cluster = Cluster::prepare(2, "");
-    let (code, text) = recover(&cluster, NodeId(1), &["--force"]);
-    assert!(code == 1 && text.contains("there is no log of a node in"), "{code} {text}");
+    cluster.run_on(NodeId(1), "recover --force").assert_says(1, "there is no log of a node in");
     assert!(!cluster.file(NodeId(1), "data").exists(), "nothing was made");
 }
 
@@ -169,10 +143,10 @@ async fn recover_tells_of_a_snapshot_that_it_puts_aside() {
     let mut cluster = Cluster::start(1).await;
     cluster.client().put(b"k", b"1").await.expect("written");
     cluster.kill(NodeId(1));
-    let [_, json] = [&[][..], &["--json"]].map(|flags| {
+    let [_, json] = ["recover", "recover --json"].map(|line| {
         let name = format!("snapshot-{:020}-{:020}-{:016x}", 50, 1, 0);
         fs::write(cluster.file(NodeId(1), "data").join("snapshots").join(&name), [7; 100]).expect("written");
-        let (_, text) = recover(&cluster, NodeId(1), flags);
+        let text = cluster.run_on(NodeId(1), line).text();
         assert!(text.contains(&format!("{name}: not a whole snapshot")), "{text}");
         text
     });
@@ -188,29 +162,19 @@ async fn a_backup_is_where_a_new_cluster_begins() {
     for n in 0..KEYS {
         client.put(&n.to_be_bytes(), &[n as u8; 1024]).await.expect("written");
     }
-    let (from, file) = (NodeId(2), old.dir().join("backup"));
-    let backup = |cluster: &Cluster, id: NodeId, command: &str| {
-        let mut program = program();
-        program.arg(command).arg("--config").arg(cluster.file(id, "toml")).arg(&file);
-        let output = program.output().expect("it runs");
-        (output.status.code(), String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned())
-    };
-    let (code, text) = backup(&old, from, "backup");
-    assert!(code == Some(0) && text.contains("everything up to entry"), "{code:?} {text}");
+    let restore = format!("restore {}", old.dir().join("backup").display());
+    old.run_on(NodeId(2), "backup backup").assert_says(0, "everything up to entry");
     client.put(b"later", b"is not in it").await.expect("written");
-    let (code, text) = backup(&old, from, "backup");
-    assert!(code == Some(1) && text.contains("exists"), "it is not overwritten: {code:?} {text}");
-    let (code, text) = backup(&old, from, "restore");
-    assert!(code == Some(1) && text.contains("has to be stopped first"), "{code:?} {text}");
+    old.run_on(NodeId(2), "backup backup").assert_says(1, "exists");
+    old.run_on(NodeId(2), &restore).assert_says(1, "has to be stopped first");
 
     for (name, engine) in [("journal", Engine::Journal), ("rocksdb", Engine::RocksDb)] {
         let other = Cluster::prepare(1, "");
-        let (config, mut program) = (other.dir().join("without-engine.toml"), program());
+        let config = other.dir().join("without-engine.toml");
         let lines = fs::read_to_string(other.file(NodeId(1), "toml")).expect("read");
         let lines: Vec<&str> = lines.lines().filter(|line| !line.starts_with("engine")).collect();
         fs::write(&config, lines.join("\n")).expect("written");
-        program.env("RAFT_NODE_ENGINE", name).arg("restore").arg("--config").arg(config).arg(&file);
-        assert!(program.output().expect("it runs").status.success());
+        other.command(&format!("RAFT_NODE_ENGINE={name} {restore} --config")).arg(config).run().assert_code(0);
         assert_eq!(
             Engine::found_in(other.file(NodeId(1), "data").join("log")),
             Some(engine),
@@ -219,16 +183,14 @@ async fn a_backup_is_where_a_new_cluster_begins() {
     }
 
     let mut new = Cluster::prepare(3, OFTEN);
-    let (code, text) = backup(&new, NodeId(1), "restore");
-    assert!(code == Some(0) && text.contains("only voter"), "{code:?} {text}");
-    let (code, text) = backup(&new, NodeId(1), "restore");
-    assert!(code == Some(1) && text.contains("a node was here already"), "{code:?} {text}");
+    new.run_on(NodeId(1), &restore).assert_says(0, "only voter");
+    new.run_on(NodeId(1), &restore).assert_says(1, "a node was here already");
     new.restart(NodeId(1)).await;
     has_everything(&new).await;
     assert_eq!(new.client().get(b"later", Consistency::Linearizable).await.expect("read"), None);
     for id in [2, 3].map(NodeId) {
         new.spawn_joining(id);
-        add_when_up(&new, id).await;
+        new.add_voter(id).await;
     }
     new.client().put(b"k", b"1").await.expect("written");
     new.kill(NodeId(1));

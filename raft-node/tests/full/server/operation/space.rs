@@ -9,11 +9,10 @@ use std::time::Duration;
 use raft_core::NodeId;
 use raft_node::Consistency;
 use raft_node::client::{Client, Error};
+use testkit::files::{named, noise};
+use testkit::{Cluster, eventually};
 
-use crate::cluster::Cluster;
-use crate::damage::noise;
-use crate::groups::sleep::eventually;
-use crate::health::{export, get, has_health};
+use super::probes::{export, get, has_health};
 
 /// Runs a command with a disk of so many MiB at `dir`, which only it sees, and which goes with it.
 fn on_a_disk_of(mib: u32, dir: PathBuf) -> Command {
@@ -104,10 +103,9 @@ async fn puts_are_refused_in_time_and_return_when_keys_are_deleted() {
         // The disks are just at their limit. The next compaction of the log might take them below it.
         let ballast: Vec<_> = cluster.ids().into_iter().map(|id| disk_of(&cluster, id).join("ballast")).collect();
         ballast.iter().for_each(|file| fs::write(file, vec![1; 3 << 20]).unwrap());
-        has_health(address, "503", "nearly full").await;
-        assert!(get(address, "/metrics").1.contains("\nraft_disk_size_bytes 50331648\n"));
-        let (code, said) = cluster.run(None, &["status"]);
-        assert!(code == 0 && said.contains("FREE") && said.contains("nearly full"), "{said}");
+        has_health(address, 503, "nearly full").await;
+        assert!(get(address, "/metrics").await.1.contains("\nraft_disk_size_bytes 50331648\n"));
+        cluster.run("status").assert_says(0, "FREE").assert_says(0, "nearly full");
         assert!(client.get(&0u32.to_be_bytes(), Consistency::Linearizable).await.unwrap().is_some());
         ballast.iter().for_each(|file| fs::remove_file(file).unwrap());
         let mut deletes = tokio::task::JoinSet::new();
@@ -117,7 +115,7 @@ async fn puts_are_refused_in_time_and_return_when_keys_are_deleted() {
         }
         assert!(deletes.join_all().await.into_iter().all(|deleted| deleted == Ok(true)));
         writes_return(&client).await;
-        has_health(address, "200", "ready").await;
+        has_health(address, 200, "ready").await;
         all_run(&client).await;
     }
 }
@@ -143,7 +141,7 @@ async fn without_free_inodes_puts_are_refused_and_the_nodes_go_on() {
                 let _ = fs::File::create(folder.join(names.next().unwrap()));
             }
         }
-        has_health(address, "503", "inodes").await;
+        has_health(address, 503, "inodes").await;
         let (_, why) = fill(&client, 1_000_000).await;
         assert!(why.contains("inodes"), "{why}");
         for id in cluster.ids() {
@@ -169,12 +167,12 @@ async fn a_quota_refuses_puts_until_keys_are_deleted() {
         let megabytes = written as usize * bytes / 1_000_000;
         assert!(why.contains("quota of 8") && (6..=10).contains(&megabytes), "{written}: {why}");
         assert!(why.contains("raise `storage.quota_bytes`"), "{why}");
-        has_health(address, "503", "quota").await;
-        assert!(get(address, "/metrics").1.contains("\nraft_space_left_bytes 0\n"));
+        has_health(address, 503, "quota").await;
+        assert!(get(address, "/metrics").await.1.contains("\nraft_space_left_bytes 0\n"));
         let deletes = (0..written).step_by(2).map(async |key| client.delete(&key.to_be_bytes()).await);
         assert!(futures_util::future::join_all(deletes).await.into_iter().all(|deleted| deleted == Ok(true)));
         writes_return(&client).await;
-        has_health(address, "200", "ready").await;
+        has_health(address, 200, "ready").await;
     }
 }
 
@@ -195,11 +193,11 @@ async fn a_leader_whose_disk_is_filled_by_others_hands_over_and_is_well_again_wh
     let client = start(&mut cluster, [48, 2048, 2048]).await;
     cluster.lead(&client, id).await;
     let ballast = leave_free(&cluster, id, 6);
-    has_health(address, "503", "the others go on").await;
+    has_health(address, 503, "the others go on").await;
     client.put(b"k", b"v").await.expect("another node leads");
     assert_ne!(cluster.leader().await, id);
     fs::remove_file(ballast).unwrap();
-    has_health(address, "200", "ready").await;
+    has_health(address, 200, "ready").await;
 }
 
 #[tokio::test]
@@ -208,15 +206,14 @@ async fn a_snapshot_stays_for_a_backup_while_there_is_any_room() {
     let client = start(&mut cluster, [48, 2048, 2048]).await;
     let snapshots = leave_free(&cluster, id, 16).with_file_name("snapshots");
     client.put(b"k", b"before").await.unwrap();
-    eventually("it is short of space", async || cluster.log(id).contains("the log is compacted").then_some(())).await;
-    assert_eq!(cluster.run(None, &["snapshot", "--node", "1"]).0, 0);
+    eventually("it is short of space", async || cluster.log(id).contains("the log is compacted")).await;
+    cluster.run("snapshot --node 1").assert_code(0);
     // The monitor has seen the snapshot by the first write, and would have compacted the log by the last.
     for _ in 0..3 {
         tokio::time::sleep(Duration::from_secs(1)).await;
         client.put(b"k", b"after").await.unwrap();
     }
-    let names = fs::read_dir(snapshots).unwrap().map(|entry| entry.unwrap().file_name());
-    assert_eq!(names.filter(|name| name.to_string_lossy().starts_with("snapshot-")).count(), 1);
+    assert_eq!(named(&snapshots, "snapshot-").len(), 1);
 }
 
 #[tokio::test]
@@ -229,7 +226,7 @@ async fn a_snapshot_that_takes_the_last_room_goes_without_a_write() {
     for key in 0..20u32 {
         client.put(&key.to_be_bytes(), &vec![0; 1_000_000]).await.unwrap();
     }
-    assert_eq!(cluster.run(None, &["snapshot", "--node", "1"]).0, 0);
+    cluster.run("snapshot --node 1").assert_code(0);
     let disk = disk_of(&cluster, id);
     let snapshot = fs::read_dir(disk.join("snapshots")).unwrap().next().unwrap().unwrap().path();
     let ballast = fs::File::create(disk.join("ballast")).unwrap();
@@ -243,5 +240,5 @@ async fn a_snapshot_that_takes_the_last_room_goes_without_a_write() {
         None
     };
     eventually("the snapshot goes", is_gone).await;
-    has_health(address, "200", "ready").await;
+    has_health(address, 200, "ready").await;
 }

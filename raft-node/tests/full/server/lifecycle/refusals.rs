@@ -1,31 +1,11 @@
 //! Nodes that the others refuse: their status says so, and they do no harm.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use raft_core::NodeId;
 use raft_node::Consistency;
 use raft_node::client::Error;
-use raft_node::client::protocol::{NodeStatus, Request};
-
-use super::actor::{Actor, Deed, status};
-use super::cluster::Cluster;
-use super::groups::sleep::eventually;
-use super::members::{add_learner_when_up, add_when_up, catches_up, member};
-
-/// Waits until a node's status contains `part` in its reason for not being ready.
-pub(crate) async fn says(cluster: &Cluster, id: NodeId, part: &str) -> NodeStatus {
-    let (client, start) = (cluster.client(), Instant::now());
-    loop {
-        let last = client.status(id).await;
-        if let Ok(status) = &last
-            && status.not_ready.contains(part)
-        {
-            return status.clone();
-        }
-        assert!(start.elapsed() < Duration::from_secs(30), "node {id} does not say `{part}`: {last:?}");
-        tokio::time::sleep(Duration::from_millis(50)).await;
-    }
-}
+use testkit::{Cluster, catches_up, eventually, has_status};
 
 /// Two founders that have lost their disks do not form a new cluster, although they are a majority: what the third one
 /// has would be lost.
@@ -51,7 +31,7 @@ async fn two_founders_that_have_both_forgotten_do_not_begin_anew_without_pre_vot
 async fn two_forget(kept: NodeId, settings: &str) {
     let mut cluster = Cluster::start_with(3, settings).await;
     cluster.client().put(b"k", b"1").await.expect("written");
-    let lost: Vec<NodeId> = cluster.ids().into_iter().filter(|id| *id != kept).collect();
+    let lost = cluster.others(kept);
     for id in &lost {
         cluster.kill(*id);
         cluster.wipe(*id);
@@ -60,7 +40,7 @@ async fn two_forget(kept: NodeId, settings: &str) {
         cluster.spawn(*id);
     }
     for id in &lost {
-        let status = says(&cluster, *id, "with another data directory").await;
+        let status = cluster.is_not_ready(*id, "with another data directory").await;
         assert!(status.not_ready.starts_with(&format!("node {kept} knows node {id}")), "{status:?}");
         assert!(status.refusals.contains_key(&kept), "{status:?}");
     }
@@ -81,7 +61,7 @@ async fn two_forget(kept: NodeId, settings: &str) {
     for id in &lost {
         cluster.kill(*id);
         cluster.restart(*id).await;
-        says(&cluster, *id, "with another data directory").await;
+        cluster.is_not_ready(*id, "with another data directory").await;
         assert_eq!(client.status(*id).await.expect("it answers").term, 0);
     }
 }
@@ -93,9 +73,7 @@ async fn a_cluster_that_began_anew_does_not_take_over_the_founder_that_remembers
     let (mut cluster, kept) = (Cluster::start(3).await, NodeId(1));
     cluster.client().put(b"k", b"old").await.expect("written");
     catches_up(&cluster.client(), kept).await;
-    for id in cluster.ids() {
-        cluster.kill(id);
-    }
+    cluster.kill_all();
     for id in [2, 3].map(NodeId) {
         cluster.wipe(id);
         cluster.ask_for_cluster(id);
@@ -106,14 +84,10 @@ async fn a_cluster_that_began_anew_does_not_take_over_the_founder_that_remembers
     for _ in 0..20 {
         client.put(b"k", b"new").await.expect("written");
     }
-    member(&cluster, &["update", "1", "--name", "absent"]).await.expect("the membership is newer than the old one");
+    cluster.run("member update 1 --name absent").assert_code(0);
     cluster.restart(kept).await;
-    let start = Instant::now();
     for id in [2, 3].map(NodeId) {
-        while !client.status(id).await.expect("it answers").refusals.contains_key(&kept) {
-            assert!(start.elapsed() < Duration::from_secs(30), "{id} is admitted: {:?}", client.status(kept).await);
-            tokio::time::sleep(Duration::from_millis(50)).await;
-        }
+        has_status(&client, id, "it is refused", |status| status.refusals.contains_key(&kept)).await;
     }
     let status = client.status(kept).await.expect("it answers");
     assert!(status.leader.is_none() && status.last_index < 20, "{status:?}");
@@ -138,10 +112,9 @@ async fn a_node_that_was_removed_while_it_was_down_says_so_when_it_is_started() 
         cluster.client().put(b"k", b"1").await.expect("written");
         cluster.kill(removed);
         cluster.leader().await;
-        let done = member(&cluster, &["remove", &removed.to_string()]).await;
-        assert!(done.is_ok(), "{done:?}");
+        cluster.run(&format!("member remove {removed}")).assert_code(0);
         cluster.restart(removed).await;
-        let status = says(&cluster, removed, "is no member").await;
+        let status = cluster.is_not_ready(removed, "is no member").await;
         assert!(status.not_ready.contains("it can be stopped"), "{status:?}");
         cluster.client().put(b"k", b"2").await.expect("the others go on");
     }
@@ -152,28 +125,21 @@ async fn a_node_that_was_removed_while_it_was_down_says_so_when_it_is_started() 
 #[tokio::test]
 async fn a_learner_with_an_emptied_disk_is_to_be_removed_first() {
     let mut cluster = Cluster::prepare_to_grow(1, 2, "");
-    cluster.ids().into_iter().for_each(|id| cluster.spawn(id));
-    cluster.leader().await;
-    cluster.restart_learner(NodeId(2)).await;
+    cluster.start_all().await;
+    cluster.add_learner(NodeId(2)).await;
+    cluster.kill(NodeId(2));
+    cluster.wipe(NodeId(2));
+    cluster.restart(NodeId(2)).await;
     let address = cluster.address(NodeId(2));
-    let refused = member(&cluster, &["add", "2", &address]).await.expect_err("it is another");
-    assert!(refused.contains("another data directory") && refused.contains("raft-node member remove 2"), "{refused}");
-    says(&cluster, NodeId(2), "`raft-node member remove 2`, then `raft-node member add 2 ADDRESS`").await;
-    let removed = member(&cluster, &["remove", "2"]).await;
-    assert!(removed.is_ok(), "{removed:?}");
+    cluster
+        .run(&format!("member add 2 {address}"))
+        .assert_says(1, "another data directory")
+        .assert_says(1, "raft-node member remove 2");
+    cluster.is_not_ready(NodeId(2), "`raft-node member remove 2`, then `raft-node member add 2 ADDRESS`").await;
+    cluster.run("member remove 2").assert_code(0);
     // By now it may know that it was removed.
-    says(&cluster, NodeId(2), "`raft-node member add 2 ADDRESS`").await;
-    add_when_up(&cluster, NodeId(2)).await;
-}
-
-impl Cluster {
-    /// Adds a node as a learner, and restarts it with an empty disk.
-    async fn restart_learner(&mut self, id: NodeId) {
-        add_learner_when_up(self, id).await;
-        self.kill(id);
-        self.wipe(id);
-        self.restart(id).await;
-    }
+    cluster.is_not_ready(NodeId(2), "`raft-node member add 2 ADDRESS`").await;
+    cluster.add_voter(NodeId(2)).await;
 }
 
 #[tokio::test]
@@ -182,8 +148,7 @@ async fn a_client_that_knows_only_a_node_that_is_no_member_is_told_so() {
     for id in cluster.ids() {
         cluster.restart(id).await;
     }
-    let is_removed = || cluster.run(None, &["member", "remove", "2", "--timeout", "30s"]).0 == 0;
-    eventually("node 2 is removed", async || is_removed().then_some(())).await;
+    eventually("node 2 is removed", async || cluster.run("member remove 2 --timeout 30s").code == 0).await;
     for (id, expected) in [(NodeId(2), "no member"), (NodeId(3), "belongs to no cluster yet")] {
         for is_write in [false, true] {
             let is_told = async || {
@@ -201,22 +166,4 @@ async fn a_client_that_knows_only_a_node_that_is_no_member_is_told_so() {
             eventually(expected, is_told).await;
         }
     }
-}
-
-/// As one whose disk hangs does.
-#[tokio::test]
-async fn a_client_is_told_why_a_node_answers_nothing_but_its_status() {
-    let cluster = Cluster::prepare(1, "");
-    let known = NodeStatus { not_ready: "its disk hangs".into(), ..NodeStatus::default() };
-    let script = move |request: &Request| match request {
-        Request::Status { .. } => status(&known),
-        _ => Deed::Ignore,
-    };
-    let _node = Actor::start(&cluster, 1, script);
-    let client = cluster.client_with(|config| config.timeout = Duration::from_secs(1));
-    let is_told = async || {
-        let error = client.get(b"k", Consistency::Linearizable).await.unwrap_err();
-        error.to_string().contains("(its disk hangs)").then_some(())
-    };
-    eventually("the client is told", is_told).await;
 }

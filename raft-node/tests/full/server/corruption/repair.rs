@@ -4,25 +4,19 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use raft_core::NodeId;
+use raft_core::sim::linearizability::Action;
 use raft_node::Consistency;
 use raft_node::client::protocol::NodeStatus;
 use raft_node::client::{Client, Error};
-use tokio::task::JoinHandle;
-
-use crate::cluster::{Cluster, rounds};
-use crate::damage::{copy, flip_a_bit, largest, noise};
-use crate::groups::sleep::eventually;
-use crate::refusals::says;
+use testkit::files::{contents, copy, flip_a_bit, largest, named, noise, replace};
+use testkit::{Cluster, Load, TIMEOUT, Writes, eventually, rounds};
 
 /// The scrub begins soon, the log is soon too short for a new node, and a leader outlasts a busy machine.
 const SETTINGS: &str =
     "scrub_pause_ms = 1000\n[snapshot]\nkeep_entries = 50\nlag_bytes = 0\n[raft]\nelection_timeout_ms = 1500\n";
-const PATIENCE: Duration = Duration::from_mins(3);
 
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum Part {
@@ -39,93 +33,63 @@ enum Harm {
     Removal,
 }
 
-/// A client that writes all the time.
-struct Load {
-    ends: Arc<AtomicBool>,
-    acknowledged: JoinHandle<Vec<u32>>,
+/// A client that writes a new key every 20 ms.
+fn start_load(cluster: &Cluster) -> Load<Action> {
+    let mut load = Load::new();
+    let writes = Writes { may_fail: true, new_keys: true, pause: Duration::from_millis(20), ..Writes::default() };
+    load.write(cluster.client(), "key", writes);
+    load
 }
 
-impl Load {
-    fn start(client: Client) -> Self {
-        let ends = Arc::new(AtomicBool::new(false));
-        let is_over = ends.clone();
-        let acknowledged = tokio::spawn(async move {
-            let mut keys = Vec::new();
-            for key in (0..u32::MAX).take_while(|_| !is_over.load(SeqCst)) {
-                keys.extend(client.put(&key.to_be_bytes(), &key.to_le_bytes()).await.ok().map(|_| key));
-                tokio::time::sleep(Duration::from_millis(20)).await;
-            }
-            keys
-        });
-        Load { ends, acknowledged }
-    }
-
-    /// Checks that each node has every acknowledged write.
-    async fn finish(self, cluster: &Cluster) {
-        self.ends.store(true, SeqCst);
-        let keys = self.acknowledged.await.unwrap();
-        assert_ne!(keys, [] as [u32; 0]);
-        patient(cluster).put(b"end", b"").await.unwrap();
-        for id in cluster.ids() {
-            let there = cluster.client_with(|config| config.nodes.retain(|node, _| *node == id));
-            eventually("it is up to date", async || there.get(b"end", Consistency::Stale).await.ok()?).await;
-            for key in &keys {
-                let found = there.get(&key.to_be_bytes(), Consistency::Stale).await.unwrap();
-                assert!(found.is_some_and(|found| found.value == key.to_le_bytes()[..]), "key {key} at node {id}");
-            }
-        }
+/// Stops the load, and checks that each node has every acknowledged write.
+async fn finish(load: Load<Action>, cluster: &Cluster) {
+    let history = load.verify(&cluster.client()).await;
+    for id in cluster.ids() {
+        cluster.has_final_values(id, &history).await;
     }
 }
 
 fn patient(cluster: &Cluster) -> Client {
-    cluster.client_with(|config| config.timeout = PATIENCE)
+    cluster.client_with(|config| config.timeout = TIMEOUT)
 }
 
 /// A cluster whose nodes all know which member they are.
 async fn started(count: u64) -> Cluster {
     let cluster = Cluster::start_with(count, SETTINGS).await;
     let is_noted = |id: &NodeId| cluster.file(*id, "data").join("member").exists();
-    eventually("the records are written", async || cluster.ids().iter().all(is_noted).then_some(())).await;
+    eventually("the records are written", async || cluster.ids().iter().all(is_noted)).await;
     cluster
 }
 
 /// Waits until all nodes are voters that can serve, and their statuses are as `wanted`.
 async fn healthy(cluster: &Cluster, wanted: impl Fn(&BTreeMap<NodeId, NodeStatus>) -> bool) {
-    let (client, start, count) = (cluster.client(), Instant::now(), cluster.ids().len());
+    let client = cluster.client();
+    let count = cluster.ids().len();
     let is_well = |status: &NodeStatus| {
         let voters = status.members.values().filter(|member| member.role == "voter").count();
         voters == count && status.not_ready.is_empty() && status.metrics["repair.running"] == 0
     };
-    loop {
+    eventually("all nodes are healthy", async || {
         let answers = client.status_of_all().await.into_iter();
         let all: BTreeMap<_, _> = answers.filter_map(|(id, status)| Some((id, status.ok()?))).collect();
-        if all.len() == count && all.values().all(is_well) && wanted(&all) {
-            return client.close().await;
-        }
-        assert!(start.elapsed() < PATIENCE, "not healthy: {all:#?}");
-        tokio::time::sleep(Duration::from_millis(100)).await;
-    }
+        (all.len() == count && all.values().all(is_well) && wanted(&all)).ok_or(all)
+    })
+    .await;
+    client.close().await;
 }
 
 /// Runs `raft-node verify`. It fails as well if the machine is too busy, or a new node has not been compared yet.
 async fn verify(cluster: &Cluster) {
-    let start = Instant::now();
-    while let (1.., said) = cluster.run(None, &["verify", "--timeout", "30s"]) {
-        assert!(!said.contains("differ") && start.elapsed() < PATIENCE, "{said}");
-        tokio::time::sleep(Duration::from_millis(200)).await;
-    }
+    eventually("verify succeeds", async || {
+        let verified = cluster.run("verify --timeout 30s");
+        assert!(verified.code == 0 || !verified.text().contains("differ"), "{verified:?}");
+        (verified.code == 0).ok_or(verified)
+    })
+    .await;
 }
 
 fn set_aside(data: &Path) -> Vec<PathBuf> {
-    let paths = fs::read_dir(data).unwrap().map(|entry| entry.unwrap().path());
-    paths.filter(|path| path.file_name().unwrap().to_string_lossy().starts_with("set-aside-")).collect()
-}
-
-/// All files below a folder, with their contents.
-fn files(dir: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
-    let of =
-        |path: PathBuf| if path.is_dir() { files(&path) } else { [(path.clone(), fs::read(path).unwrap())].into() };
-    fs::read_dir(dir).unwrap().flat_map(|entry| of(entry.unwrap().path())).collect()
+    named(data, "set-aside-")
 }
 
 /// Waits until a write is on the disk of node `id`, and the leader knows that.
@@ -136,10 +100,7 @@ async fn write_through(cluster: &Cluster, id: NodeId, value: &[u8]) {
         let own = (status.node == id && status.role == "leader").then_some(&status.durable_index);
         own.or(status.followers.get(&id)).is_some_and(|index| *index >= revision)
     };
-    eventually("it has the write", async || {
-        client.status_of_all().await.values().flatten().any(is_counted).then_some(())
-    })
-    .await;
+    eventually("it has the write", async || client.status_of_all().await.values().flatten().any(is_counted)).await;
     client.close().await;
 }
 
@@ -147,20 +108,20 @@ async fn write_through(cluster: &Cluster, id: NodeId, value: &[u8]) {
 async fn damage(cluster: &mut Cluster, id: NodeId, part: Part, harm: Harm) -> PathBuf {
     let (data, marker) = (cluster.file(id, "data"), noise(32));
     write_through(cluster, id, &noise(30_000)).await;
-    eventually("a snapshot", async || patient(cluster).snapshot(id, PATIENCE).await.ok()).await;
+    eventually("a snapshot", async || patient(cluster).snapshot(id, TIMEOUT).await.ok()).await;
     // Far from the end of the log, and covered by its mark: a crash does not explain the damage.
     write_through(cluster, id, &marker).await;
     let mark = || fs::read(data.join("log.mark")).unwrap();
     for _ in 0..2 {
         let before = mark();
         write_through(cluster, id, &noise(5000)).await;
-        eventually("the mark moves", async || (mark() != before).then_some(())).await;
+        eventually("the mark moves", async || mark() != before).await;
     }
     cluster.kill(id);
     let middle = |file: PathBuf| (fs::metadata(&file).unwrap().len() as usize / 2, file);
     let (at, file) = match part {
         Part::Log => {
-            let mut all = files(&data.join("log")).into_iter().rev();
+            let mut all = contents(&data.join("log")).into_iter().rev();
             all.find_map(|(file, bytes)| {
                 Some((bytes.windows(16).position(|it| marker.windows(16).step_by(16).any(|half| half == it))?, file))
             })
@@ -181,7 +142,7 @@ async fn damage(cluster: &mut Cluster, id: NodeId, part: Part, harm: Harm) -> Pa
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_damaged_node_is_rebuilt_under_load() {
     let mut cluster = started(3).await;
-    let (load, client) = (Load::start(cluster.client()), patient(&cluster));
+    let (load, client) = (start_load(&cluster), patient(&cluster));
     // Nodes 1 and 3 keep their logs in RocksDB, and node 2 in a journal.
     let cases = [
         (2, Part::Log, Harm::Flip),
@@ -222,44 +183,44 @@ async fn a_damaged_node_is_rebuilt_under_load() {
             let [folder] = &set_aside(&data)[..] else { panic!("one folder is set aside") };
             // A damaged snapshot gets another name.
             assert!(
-                damaged.is_none_or(|damaged| files(folder).values().any(|kept| *kept == damaged)),
+                damaged.is_none_or(|damaged| contents(folder).values().any(|kept| *kept == damaged)),
                 "{file:?} is kept"
             );
             fs::remove_dir_all(folder).unwrap();
         }
         verify(&cluster).await;
     }
-    load.finish(&cluster).await;
+    finish(load, &cluster).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_reverted_node_is_rebuilt_under_load() {
     let mut cluster = started(3).await;
-    let (load, leader) = (Load::start(cluster.client()), cluster.leader().await);
-    let id = cluster.ids().into_iter().find(|id| *id != leader).unwrap();
+    let (load, leader) = (start_load(&cluster), cluster.leader().await);
+    let id = cluster.others(leader)[0];
     let (data, old) = (cluster.file(id, "data"), cluster.file(id, "copy"));
     cluster.kill(id);
     copy(&data, &old);
     cluster.restart(id).await;
     write_through(&cluster, id, b"new").await;
     cluster.kill(id);
-    fs::remove_dir_all(&data).and_then(|()| fs::rename(old, &data)).unwrap();
+    replace(&data, &old);
     cluster.spawn(id);
     healthy(&cluster, |all| all[&id].identity != 0).await;
     assert_eq!(set_aside(&data).len(), 1);
     verify(&cluster).await;
-    load.finish(&cluster).await;
+    finish(load, &cluster).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn with_two_of_three_damaged_nothing_is_served_and_nothing_is_deleted() {
     let mut cluster = started(3).await;
-    let (load, damaged) = (Load::start(cluster.client()), [2, 3].map(NodeId));
+    let (load, damaged) = (start_load(&cluster), [2, 3].map(NodeId));
     damage(&mut cluster, damaged[0], Part::Log, Harm::Flip).await;
     damage(&mut cluster, damaged[1], Part::Log, Harm::Flip).await;
-    load.acknowledged.abort();
+    drop(load);
     let logs = |cluster: &Cluster| {
-        let mut all: BTreeMap<_, _> = damaged.iter().flat_map(|id| files(&cluster.file(*id, "data"))).collect();
+        let mut all: BTreeMap<_, _> = damaged.iter().flat_map(|id| contents(&cluster.file(*id, "data"))).collect();
         // RocksDB writes other files of its own whenever it is opened.
         all.retain(|path, _| {
             path.parent().is_some_and(|it| it.ends_with("log"))
@@ -309,23 +270,23 @@ async fn a_repair_goes_on_after_all_nodes_have_crashed_and_a_copy_does_not_repea
     record_damage(&mut cluster, id);
     copy(&data, &old);
     cluster.spawn(id);
-    eventually("it is removed", async || (!set_aside(&data).is_empty()).then_some(())).await;
-    cluster.ids().into_iter().for_each(|id| cluster.kill(id));
+    eventually("it is removed", async || !set_aside(&data).is_empty()).await;
+    cluster.kill_all();
     cluster.ids().into_iter().for_each(|id| cluster.spawn(id));
     healthy(&cluster, |all| all[&id].metrics["repair.count"] == 1).await;
 
     cluster.kill(id);
-    fs::remove_dir_all(&data).and_then(|()| fs::rename(old, &data)).unwrap();
+    replace(&data, &old);
     is_not_repaired(&mut cluster, id, "another data directory");
 }
 
-#[tokio::test]
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn what_is_not_repaired_takes_one_command() {
     let (mut cluster, id) = (started(3).await, NodeId(3));
-    let (load, data) = (Load::start(cluster.client()), cluster.file(id, "data"));
-    let replace = |cluster: &Cluster| cluster.run(None, &["member", "replace", "3", "--timeout", "30s"]);
+    let (load, data) = (start_load(&cluster), cluster.file(id, "data"));
+    let replace = |cluster: &Cluster| cluster.run("member replace 3 --timeout 30s");
     healthy(&cluster, |_| true).await;
-    assert!(matches!(replace(&cluster), (1, said) if said.contains("nothing to replace")));
+    replace(&cluster).assert_says(1, "nothing to replace");
     record_damage(&mut cluster, id);
     fs::remove_file(data.join("member")).unwrap();
     is_not_repaired(&mut cluster, id, "which member it is");
@@ -333,17 +294,13 @@ async fn what_is_not_repaired_takes_one_command() {
     for spawn in [Cluster::spawn, Cluster::spawn_joining] {
         cluster.wipe(id);
         spawn(&mut cluster, id);
-        let client = cluster.client();
-        let is_refused =
-            async || client.status(id).await.ok().filter(|it| it.not_ready.contains("another data directory"));
-        eventually("an empty disk is refused", is_refused).await;
-        let (code, said) = replace(&cluster);
-        assert!(code == 0 && said.contains("node 3 is a voter"), "{said}");
+        cluster.is_not_ready(id, "another data directory").await;
+        replace(&cluster).assert_says(0, "node 3 is a voter");
         healthy(&cluster, |all| all[&id].identity != 0).await;
         cluster.kill(id);
     }
     cluster.restart(id).await;
-    load.finish(&cluster).await;
+    finish(load, &cluster).await;
     cluster.set(id, "repair = false");
     record_damage(&mut cluster, id);
     is_not_repaired(&mut cluster, id, "turned off");
@@ -354,10 +311,8 @@ async fn a_healthy_learner_is_not_replaced() {
     let (mut cluster, learner) = (Cluster::prepare_to_grow(1, 2, ""), NodeId(2));
     cluster.restart(NodeId(1)).await;
     cluster.restart(learner).await;
-    let (code, said) = cluster.run(None, &["member", "add", "2", &cluster.address(learner), "--learner"]);
-    assert_eq!(code, 0, "{said}");
-    let (code, said) = cluster.run(None, &["member", "replace", "2"]);
-    assert!(code == 1 && said.contains("nothing to replace") && said.contains("member promote"), "{said}");
+    cluster.run(&format!("member add 2 {} --learner", cluster.address(learner))).assert_code(0);
+    cluster.run("member replace 2").assert_says(1, "nothing to replace").assert_says(1, "member promote");
     assert_eq!(cluster.client().status(NodeId(1)).await.unwrap().members[&learner].role, "learner");
 }
 
@@ -381,11 +336,11 @@ async fn a_node_says_that_it_is_being_repaired() {
     for key in 0..20 {
         client.put(&[key], &noise(1_000_000)).await.unwrap();
     }
-    eventually("the record is written", async || cluster.file(id, "data").join("member").exists().then_some(())).await;
+    eventually("the record is written", async || cluster.file(id, "data").join("member").exists()).await;
     for id in cluster.ids() {
-        eventually("a snapshot", async || client.snapshot(id, PATIENCE).await.ok()).await;
+        eventually("a snapshot", async || client.snapshot(id, TIMEOUT).await.ok()).await;
     }
     damage(&mut cluster, id, Part::Table, Harm::Removal).await;
     cluster.spawn(id);
-    says(&cluster, id, "it is being repaired").await;
+    cluster.is_not_ready(id, "it is being repaired").await;
 }

@@ -4,12 +4,11 @@ use std::fs;
 
 use raft_core::NodeId;
 use rocksdb::DB;
+use testkit::files::{copy, replace};
+use testkit::{Cluster, eventually, has_status};
 
-use crate::cluster::Cluster;
-use crate::damage::{copy, stops_for_good};
-use crate::groups::sleep::eventually;
+use super::{KEEPS_NO_LOG, stops_for_good};
 
-const KEEPS_NO_LOG: &str = "[snapshot]\nkeep_entries = 1\nlag_bytes = 0\n";
 const NODES: [NodeId; 3] = [NodeId(1), NodeId(2), NodeId(3)];
 
 /// Waits until each of these nodes has compared itself with all that are connected, beyond a new write.
@@ -17,18 +16,13 @@ async fn are_found_equal(cluster: &Cluster, nodes: &[NodeId]) {
     let client = cluster.client();
     let index = client.put(b"compared", b"yes").await.unwrap();
     for id in nodes {
-        eventually("it is compared", async || {
-            let counters = client.status(*id).await.ok()?.metrics;
+        has_status(&client, *id, "it is compared", |status| {
+            let counters = &status.metrics;
             assert_eq!(counters["digest.differing_peers"], 0, "node {id}");
-            (counters["digest.index"] >= index && counters["digest.uncompared_peers"] == 0).then_some(())
+            counters["digest.index"] >= index && counters["digest.uncompared_peers"] == 0
         })
         .await;
     }
-}
-
-fn succeeds(cluster: &Cluster, node: Option<NodeId>, words: &[&str]) {
-    let (code, said) = cluster.run(node, words);
-    assert_eq!(code, 0, "{words:?}: {said}");
 }
 
 /// Node 1 and node 3 commit a write. Then node 2 and an older copy of node 3 commit another, as a rule in the same term.
@@ -48,10 +42,10 @@ async fn a_node_with_another_history_stops_and_status_fails_until_it_is_removed(
     };
     write_with_the_third(&mut cluster, first, b"alice").await;
     // The digest has to outlast the entries, and the process.
-    succeeds(&cluster, None, &["snapshot", "--node", "1"]);
+    cluster.run("snapshot --node 1").assert_code(0);
     let alone = cluster.client().status(first).await.unwrap();
     [first, third].into_iter().for_each(|id| cluster.kill(id));
-    fs::remove_dir_all(&data).and_then(|()| fs::rename(old, &data)).unwrap();
+    replace(&data, &old);
     write_with_the_third(&mut cluster, second, b"bob").await;
     let client = cluster.client();
     while client.put(b"later", b"value").await.unwrap() < alone.last_index {}
@@ -61,23 +55,19 @@ async fn a_node_with_another_history_stops_and_status_fails_until_it_is_removed(
     stops_for_good(&mut cluster, first, "histories differ");
     let kept = cluster.file(first, "data");
     assert!(kept.join("DIVERGED").exists() && !kept.join("DAMAGED").exists() && !kept.join("kv/DAMAGED").exists());
-    assert_eq!(cluster.run(Some(first), &["backup", "backup"]).0, 1);
-    succeeds(&cluster, Some(first), &["backup", "--stale", "backup"]);
+    cluster.run_on(first, "backup backup").assert_code(1);
+    cluster.run_on(first, "backup --stale backup").assert_code(0);
     assert!(fs::read(cluster.dir().join("backup")).unwrap().windows(5).any(|bytes| bytes == b"alice"));
-    let status_fails = async |cluster: &Cluster| {
-        let (code, said) = cluster.run(None, &["status", "--timeout", "1s"]);
-        (code == 1 && said.contains("node 1 differs from node ")).then_some(())
-    };
-    eventually("status fails", async || status_fails(&cluster).await).await;
+    let status_fails = |cluster: &Cluster| cluster.run("status --timeout 1s").says(1, "node 1 differs from node ");
+    eventually("status fails", async || status_fails(&cluster)).await;
     for id in [second, third] {
         cluster.kill(id);
         cluster.restart(id).await;
     }
-    eventually("status still fails", async || status_fails(&cluster).await).await;
+    eventually("status still fails", async || status_fails(&cluster)).await;
     cluster.leader().await;
-    succeeds(&cluster, None, &["member", "remove", "1"]);
-    eventually("status passes", async || (cluster.run(None, &["status", "--timeout", "1s"]).0 == 0).then_some(()))
-        .await;
+    cluster.run("member remove 1").assert_code(0);
+    eventually("status passes", async || cluster.run("status --timeout 1s").code == 0).await;
 }
 
 #[tokio::test]
@@ -87,7 +77,7 @@ async fn verify_names_a_store_that_differs_and_that_node_stops_as_damaged() {
     cluster.ids().into_iter().for_each(|id| cluster.set(id, "repair = false"));
     let id = NodeId(2);
     cluster.client().put(b"key", b"right").await.unwrap();
-    succeeds(&cluster, None, &["verify"]);
+    cluster.run("verify").assert_code(0);
     assert!(cluster.terminate(id).success());
     let db = DB::open_default(cluster.file(id, "data").join("kv")).unwrap();
     let key = [&1u64.to_be_bytes()[..], b"dkey"].concat();
@@ -95,14 +85,12 @@ async fn verify_names_a_store_that_differs_and_that_node_stops_as_damaged() {
     db.put(key, [&revision[..], b"wrong"].concat()).and_then(|()| db.flush()).unwrap();
     drop(db);
     cluster.restart(id).await;
-    let (code, said) = cluster.run(None, &["verify"]);
-    assert!(code == 1 && said.contains("node 2 against node 1, 3"), "{said}");
+    cluster.run("verify").assert_says(1, "node 2 against node 1, 3");
     stops_for_good(&mut cluster, id, "its content differs");
     let data = cluster.file(id, "data");
     assert!(data.join("kv/DAMAGED").exists() && !data.join("DIVERGED").exists());
     cluster.leader().await;
-    let (code, said) = cluster.run(None, &["verify", "--timeout", "3s"]);
-    assert!(code == 1 && said.contains("node 2 could not be compared"), "{said}");
+    cluster.run("verify --timeout 3s").assert_says(1, "node 2 could not be compared");
 }
 
 #[tokio::test]
@@ -117,7 +105,9 @@ async fn snapshots_restarts_lost_digests_and_a_recovery_raise_no_alarm() {
     for _ in 0..5 {
         cluster.client().put(b"missed", b"by one node").await.unwrap();
     }
-    ["1", "2"].into_iter().for_each(|id| succeeds(&cluster, None, &["snapshot", "--node", id]));
+    for id in [1, 2] {
+        cluster.run(&format!("snapshot --node {id}")).assert_code(0);
+    }
     cluster.restart(behind).await;
     are_found_equal(&cluster, &NODES).await;
     assert!(cluster.client().status(behind).await.unwrap().metrics["snapshot.restored"] > 0);
@@ -125,7 +115,7 @@ async fn snapshots_restarts_lost_digests_and_a_recovery_raise_no_alarm() {
     // As in a rolling upgrade: each node begins without a digest, and its log at another index.
     for id in NODES {
         cluster.client().put(b"before", b"its snapshot").await.unwrap();
-        succeeds(&cluster, None, &["snapshot", "--node", &id.to_string()]);
+        cluster.run(&format!("snapshot --node {id}")).assert_code(0);
     }
     NODES.into_iter().for_each(|id| cluster.kill(id));
     for id in NODES {
@@ -137,14 +127,14 @@ async fn snapshots_restarts_lost_digests_and_a_recovery_raise_no_alarm() {
 
     let (first, new) = (NodeId(1), NodeId(4));
     NODES.into_iter().for_each(|id| cluster.kill(id));
-    succeeds(&cluster, Some(first), &["recover", "--force"]);
+    cluster.run_on(first, "recover --force").assert_code(0);
     cluster.restart(first).await;
     cluster.restart(new).await;
-    succeeds(&cluster, None, &["member", "add", "4", &cluster.address(new), "--wait", "30s"]);
+    cluster.run(&format!("member add 4 {} --wait 30s", cluster.address(new))).assert_code(0);
     assert!(cluster.client().status(new).await.unwrap().metrics["snapshot.restored"] > 0);
     are_found_equal(&cluster, &[first, new]).await;
     cluster.kill(new);
     cluster.restart(new).await;
     are_found_equal(&cluster, &[first, new]).await;
-    succeeds(&cluster, None, &["verify", "--timeout", "2s"]);
+    cluster.run("verify --timeout 2s").assert_code(0);
 }

@@ -5,10 +5,10 @@ use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 
 use raft_core::NodeId;
+use testkit::files::{largest, named, noise};
+use testkit::{Cluster, has_status, rounds};
 
-use crate::cluster::{Cluster, rounds};
-use crate::damage::{largest, noise, stops_for_good};
-use crate::groups::sleep::eventually;
+use super::stops_for_good;
 
 /// One node with this engine, that scrubs all the time.
 async fn node(id: NodeId, more: &str) -> Cluster {
@@ -20,19 +20,17 @@ async fn node(id: NodeId, more: &str) -> Cluster {
 async fn passes(cluster: &Cluster, id: NodeId) {
     let client = cluster.client();
     let before = client.status(id).await.unwrap().metrics["scrub.passes"];
-    eventually("two passes", async || {
-        let counters = client.status(id).await.unwrap().metrics;
-        (counters["scrub.passes"] >= before + 2 && counters["scrub.finished"] > 0 && counters["scrub.bytes"] > 0)
-            .then_some(())
+    has_status(&client, id, "two passes", |status| {
+        let counters = &status.metrics;
+        counters["scrub.passes"] >= before + 2 && counters["scrub.finished"] > 0 && counters["scrub.bytes"] > 0
     })
     .await;
 }
 
 /// Flips a bit within `value`, in place, in the file of `dir` with this `part` in its name that has it.
 fn flip(dir: &Path, part: &str, value: &[u8]) {
-    let paths = fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path());
     let find = |path: PathBuf| Some((fs::read(&path).ok()?.windows(16).position(|it| it == &value[..16])?, path));
-    let (at, path) = paths.filter(|path| path.to_string_lossy().contains(part)).find_map(find).expect("a file has it");
+    let (at, path) = named(dir, part).into_iter().find_map(find).expect("a file has it");
     File::options().write(true).open(path).unwrap().write_all_at(&[value[0] ^ 4], at as u64).unwrap();
 }
 

@@ -1,63 +1,16 @@
 //! Nodes whose files are damaged, gone, or older than what they have acknowledged.
 
 use std::fs;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::Command;
 
 use raft_core::NodeId;
 use raft_node::Consistency;
-use rand::Rng as _;
 use rocksdb::{DB, Options, SstFileWriter};
+use testkit::files::{copy, flip_a_bit, largest, named, noise, replace};
+use testkit::{Cluster, eventually, has_status};
 
-use crate::cluster::Cluster;
-use crate::groups::sleep::eventually;
-
-const KEEPS_NO_LOG: &str = "[snapshot]\nkeep_entries = 1\nlag_bytes = 0\n";
-
-/// Bytes that cannot be compressed.
-pub(crate) fn noise(length: usize) -> Vec<u8> {
-    let mut bytes = vec![0; length];
-    rand::rng().fill_bytes(&mut bytes);
-    bytes
-}
-
-/// The largest file in `dir` with this part in its name.
-pub(crate) fn largest(dir: &Path, part: &str) -> PathBuf {
-    let paths = fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path());
-    let named = paths.filter(|path| path.file_name().unwrap().to_string_lossy().contains(part));
-    named.max_by_key(|path| fs::metadata(path).unwrap().len()).expect("there is one")
-}
-
-pub(crate) fn flip_a_bit(file: &Path, at: impl FnOnce(usize) -> usize) {
-    let mut bytes = fs::read(file).unwrap();
-    let at = at(bytes.len());
-    bytes[at] ^= 4;
-    fs::write(file, bytes).unwrap();
-}
-
-pub(crate) fn copy(from: &Path, to: &Path) {
-    assert!(Command::new("cp").arg("-a").args([from, to]).status().unwrap().success());
-}
-
-/// Checks that the node ends by itself and names the cause and the remedy, and does so again when it is restarted.
-fn does_not_start(cluster: &mut Cluster, id: NodeId, cause: &str) {
-    for is_restart in [false, true] {
-        if is_restart {
-            cluster.spawn(id);
-        }
-        assert_eq!(cluster.ended(id).code(), Some(1));
-        let log = cluster.log(id);
-        let said = log.lines().rfind(|line| line.starts_with("error: ")).unwrap_or_default();
-        assert!(said.contains(cause) && said.contains(&format!("member remove {id}")), "{said}");
-    }
-}
-
-/// Checks that the node [does not start](does_not_start), and cannot be recovered either.
-pub(crate) fn stops_for_good(cluster: &mut Cluster, id: NodeId, cause: &str) {
-    does_not_start(cluster, id, cause);
-    let (code, said) = cluster.run(Some(id), &["recover", "--force"]);
-    assert!(code == 1 && (said.contains(cause) || said.contains("there is no log")), "{said}");
-}
+use super::{KEEPS_NO_LOG, does_not_start, stops_for_good};
 
 /// Three nodes with `keys` values in their files and in a snapshot, and a fourth that is yet to be added.
 async fn filled(keys: u32) -> Cluster {
@@ -70,7 +23,7 @@ async fn filled(keys: u32) -> Cluster {
         client.put(&key.to_be_bytes(), &noise(3000)).await.unwrap();
     }
     client.close().await;
-    assert_eq!(cluster.run(None, &["snapshot", "--node", "1"]).0, 0);
+    cluster.run("snapshot --node 1").assert_code(0);
     cluster
 }
 
@@ -78,8 +31,7 @@ async fn filled(keys: u32) -> Cluster {
 async fn add_a_node_through_the_first(cluster: &mut Cluster) {
     cluster.lead(&cluster.client(), NodeId(1)).await;
     cluster.restart(NodeId(4)).await;
-    let (code, said) = cluster.run(None, &["member", "add", "4", &cluster.address(NodeId(4)), "--wait", "30s"]);
-    assert_eq!(code, 0, "{said}");
+    cluster.run(&format!("member add 4 {} --wait 30s", cluster.address(NodeId(4)))).assert_code(0);
 }
 
 #[tokio::test]
@@ -120,8 +72,7 @@ async fn a_node_does_not_start_without_any_one_table_file_of_its_store() {
     cluster.restart(id).await;
     assert!(cluster.client().get(&[19], Consistency::Stale).await.unwrap().is_some());
     assert!(cluster.terminate(id).success());
-    let files = fs::read_dir(cluster.file(id, "data").join("kv")).unwrap().map(|entry| entry.unwrap().path());
-    let tables: Vec<_> = files.filter(|path| path.extension().is_some_and(|it| it == "sst")).collect();
+    let tables = named(&cluster.file(id, "data").join("kv"), ".sst");
     assert!(tables.len() >= 20, "{tables:?}");
     for table in tables {
         let aside = cluster.file(id, "aside");
@@ -154,14 +105,13 @@ async fn a_node_stops_when_its_files_vanish_and_does_not_begin_anew() {
 #[tokio::test]
 async fn a_service_manager_can_tell_damage_from_other_failures() {
     let (mut cluster, id) = (Cluster::start(1).await, NodeId(1));
-    let serve = ["serve", "--damage-exit-code", "65"];
-    let (code, said) = cluster.run(Some(id), &serve);
-    assert!(code == 1 && !said.contains("member remove"), "the directory is only in use: {said}");
+    let serve = "serve --damage-exit-code 65";
+    let said = cluster.run_on(id, serve).assert_code(1).text();
+    assert!(!said.contains("member remove"), "the directory is only in use: {said}");
     let data = cluster.file(id, "data");
     fs::rename(data.join("log"), data.with_extension("moved")).unwrap();
     assert_eq!(cluster.ended(id).code(), Some(1));
-    let (code, said) = cluster.run(Some(id), &serve);
-    assert!(code == 65 && said.contains("member remove 1"), "{said}");
+    cluster.run_on(id, serve).assert_says(65, "member remove 1");
 }
 
 #[tokio::test]
@@ -179,7 +129,7 @@ async fn an_older_copy_of_the_log_alone_is_refused_with_either_engine() {
     for id in cluster.ids() {
         assert!(cluster.terminate(id).success());
         let [log, old] = paths(&cluster, id);
-        fs::remove_dir_all(&log).and_then(|()| fs::rename(old, log)).unwrap();
+        replace(&log, &old);
         cluster.spawn(id);
         does_not_start(&mut cluster, id, "mark");
     }
@@ -189,7 +139,7 @@ async fn an_older_copy_of_the_log_alone_is_refused_with_either_engine() {
 async fn a_follower_that_is_reverted_to_an_older_copy_catches_up() {
     let mut cluster = Cluster::start_with(3, "[raft]\nelection_timeout_ms = 2000\n").await;
     let (client, leader) = (cluster.client(), cluster.leader().await);
-    let id = cluster.ids().into_iter().find(|id| *id != leader).unwrap();
+    let id = cluster.others(leader)[0];
     let (data, old) = (cluster.file(id, "data"), cluster.file(id, "copy"));
     client.put(b"k", b"old").await.unwrap();
     cluster.set(id, "repair = false");
@@ -197,12 +147,11 @@ async fn a_follower_that_is_reverted_to_an_older_copy_catches_up() {
     copy(&data, &old);
     cluster.restart(id).await;
     let revision = client.put(b"k", b"new").await.unwrap();
-    let is_counted = async || (*client.status(leader).await.ok()?.followers.get(&id)? >= revision).then_some(());
-    eventually("it acknowledges", is_counted).await;
+    has_status(&client, leader, "the follower acknowledges", |it| it.followers.get(&id) >= Some(&revision)).await;
     cluster.kill(id);
-    fs::remove_dir_all(&data).and_then(|()| fs::rename(old, &data)).unwrap();
+    replace(&data, &old);
     cluster.restart(id).await;
-    let there = cluster.client_with(|config| config.nodes.retain(|node, _| *node == id));
+    let there = cluster.client_of(id);
     let has_it = async || there.get(b"k", Consistency::Stale).await.ok()?.filter(|found| found.value == "new");
     eventually("it has the write again", has_it).await;
 }
@@ -214,9 +163,9 @@ async fn a_killed_node_applies_what_it_had_applied_before_without_a_leader() {
     let index = cluster.client().put(b"k", b"last").await.unwrap();
     for id in cluster.ids() {
         let file = cluster.file(id, "data").join("digest");
-        eventually("the digest has the entry", async || (last_in_digest(&file)? >= index).then_some(())).await;
+        eventually("the digest has the entry", async || last_in_digest(&file) >= Some(index)).await;
     }
-    cluster.ids().into_iter().for_each(|id| cluster.kill(id));
+    cluster.kill_all();
     for id in cluster.ids() {
         cluster.restart(id).await;
         let client = cluster.client();
@@ -240,7 +189,7 @@ async fn a_node_whose_committed_entries_are_contradicted_stops_and_keeps_them() 
 }
 
 #[tokio::test]
-async fn so_does_a_node_whose_store_has_lost_them_in_a_crash() {
+async fn a_node_whose_store_has_lost_the_contradicted_entries_in_a_crash_stops_and_keeps_them() {
     is_contradicted(false).await;
 }
 
@@ -258,12 +207,12 @@ async fn is_contradicted(is_flushed: bool) {
     cluster.leader().await;
     let index = cluster.client().put(b"owner", b"alice").await.unwrap();
     if is_flushed {
-        assert_eq!(cluster.run(None, &["snapshot", "--node", "1"]).0, 0);
+        cluster.run("snapshot --node 1").assert_code(0);
     }
     let digest = cluster.file(first, "data").join("digest");
-    eventually("the digest has the entry", async || (last_in_digest(&digest)? >= index).then_some(())).await;
+    eventually("the digest has the entry", async || last_in_digest(&digest) >= Some(index)).await;
     [first, third].into_iter().for_each(|id| cluster.kill(id));
-    fs::remove_dir_all(&data).and_then(|()| fs::rename(old, &data)).unwrap();
+    replace(&data, &old);
     for id in [second, third] {
         cluster.restart(id).await;
     }
@@ -275,11 +224,10 @@ async fn is_contradicted(is_flushed: bool) {
     cluster.spawn(first);
     stops_for_good(&mut cluster, first, "histories differ");
     assert!(!cluster.file(first, "data").join("DAMAGED").exists(), "it must not be repaired");
-    let (code, said) = cluster.run(None, &["status", "--timeout", "3s"]);
-    assert!(code == 1 && said.contains("node 1 differs from node "), "{said}");
+    cluster.run("status --timeout 3s").assert_says(1, "node 1 differs from node ");
     assert!(cluster.log(first).contains("does not repair itself: there are two histories"));
     if is_flushed {
-        assert_eq!(cluster.run(Some(first), &["backup", "--stale", "backup"]).0, 0);
+        cluster.run_on(first, "backup --stale backup").assert_code(0);
         assert!(fs::read(cluster.dir().join("backup")).unwrap().windows(5).any(|bytes| bytes == b"alice"));
     }
     [second, third].into_iter().for_each(|id| cluster.kill(id));

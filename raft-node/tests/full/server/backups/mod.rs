@@ -1,0 +1,3 @@
+//! Making backups, and restoring them.
+
+mod command;

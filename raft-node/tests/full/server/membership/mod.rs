@@ -1,0 +1,4 @@
+//! Members that are added, removed, replaced or moved.
+
+mod addresses;
+mod members;

@@ -1,0 +1,4 @@
+//! Changes of leader under load.
+
+mod failover;
+mod transfer;
