@@ -18,7 +18,7 @@ use rustls::{CertificateError, RootCertStore};
 use x509_parser::prelude::{FromDer, X509Certificate};
 
 use crate::text::harmless;
-use crate::tls::algorithms::provider;
+use crate::tls::algorithms::{provider, provider_with_p384};
 use crate::tls::any_name::AnyName;
 use crate::tls::authority;
 use crate::tls::explain::{malformed, out_of_date};
@@ -431,7 +431,8 @@ impl TlsIdentity {
             }
             None => Arc::new(SingleCertAndKey::from(own.certified_key()?)),
         };
-        let mut config = rustls::ServerConfig::builder_with_provider(Arc::new(provider()))
+        // Version 0.4.0 sends a key share for P-384 only.
+        let mut config = rustls::ServerConfig::builder_with_provider(Arc::new(provider_with_p384()))
             .with_protocol_versions(&[&rustls::version::TLS13])?
             .with_client_cert_verifier(verifier(Arc::new(roots))?)
             .with_cert_resolver(shown);
@@ -570,8 +571,10 @@ mod tests {
         let mixed = Credentials { cert_pem: one.cert_pem.clone(), key_pem: two.key_pem };
         assert!(matches!(identity(&ca, &mixed), Err(TlsError::KeyMismatch { .. })));
 
-        let expired = ca.issue_node("c", NodeId(1), Duration::ZERO).unwrap();
-        std::thread::sleep(Duration::from_millis(1100));
+        let mut params = rcgen::CertificateParams::new(["node-1.c.raft.internal".to_owned()]).unwrap();
+        params.not_after = rcgen::date_time_ymd(2020, 1, 1);
+        let expired = params.signed_by(&rcgen::KeyPair::from_pem(&one.key_pem).unwrap(), &ca.issuer).unwrap();
+        let expired = Credentials { cert_pem: expired.pem(), key_pem: one.key_pem.clone() };
         assert!(matches!(identity(&ca, &expired), Err(TlsError::Expired(_))));
 
         let other = self::ca();

@@ -19,6 +19,9 @@ use crate::tls::identity::TlsError;
 /// Longest file that is read, in bytes. A bundle of all public authorities has a few hundred KiB.
 const MAX_FILE: u64 = 16 << 20;
 
+/// What comes before the seed in an Ed25519 key that ring 0.16 has made.
+const ED25519_OF_RING: &[u8] = b"\x30\x53\x02\x01\x01\x30\x05\x06\x03\x2b\x65\x70\x04\x22\x04\x20";
+
 const BEGIN: &str = "-----BEGIN";
 const BEGIN_IN_BASE64: &str = "LS0tLS1CRUdJTi";
 /// How certificates and keys begin in base64.
@@ -93,7 +96,11 @@ impl Source {
         certificates: &[CertificateDer<'_>],
     ) -> Result<(PrivateKeyDer<'static>, Option<usize>), TlsError> {
         let what = "private key";
-        let der = self.all(what, KEY)?.swap_remove(0);
+        let mut der = self.all(what, KEY)?.swap_remove(0);
+        // ring 0.16 wrote the public key with a wrong tag, which AWS-LC refuses. The seed is enough.
+        if let Some(seed) = der.strip_prefix(ED25519_OF_RING).and_then(|rest| rest.get(..32)) {
+            der = ed25519_key(seed);
+        }
         let refused = || self.unusable(what, key_fault(&der));
         let key = PrivateKeyDer::try_from(der.clone()).map_err(|_| refused())?;
         let signer = provider().key_provider.load_private_key(key.clone_key()).map_err(|_| refused())?;
@@ -140,6 +147,11 @@ impl Source {
         }
         Ok(found)
     }
+}
+
+/// The Ed25519 key with this `seed` of 32 bytes, in PKCS #8 (RFC 8410, section 7).
+pub(super) fn ed25519_key(seed: &[u8]) -> Vec<u8> {
+    [b"\x30\x2e\x02\x01\x00\x30\x05\x06\x03\x2b\x65\x70\x04\x22\x04\x20", seed].concat()
 }
 
 /// A section in the form of RFC 7468.

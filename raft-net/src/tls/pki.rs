@@ -309,11 +309,9 @@ pub fn number_of(name: &str) -> u64 {
 /// The certificates of the authorities whose Ed25519 keys have these `seeds` of 32 bytes, and new credentials for `name`,
 /// for server and client use. Whoever trusts one of the authorities accepts the credentials.
 pub(super) fn derive(seeds: &[impl AsRef<[u8]>], name: &str) -> Result<(String, Credentials), PkiError> {
-    /// What comes before the seed in PKCS #8 (RFC 8410, section 7).
-    const PREFIX: &[u8] = b"\x30\x2e\x02\x01\x00\x30\x05\x06\x03\x2b\x65\x70\x04\x22\x04\x20";
     let mut authorities = Vec::new();
     for seed in seeds {
-        let key = KeyPair::try_from([PREFIX, seed.as_ref()].concat())?;
+        let key = KeyPair::try_from(pem::ed25519_key(seed.as_ref()))?;
         authorities.push(CertificateAuthority::with_key(&key, MAX_VALIDITY)?);
     }
     let trusted = authorities.iter().map(|authority| authority.credentials.cert_pem.as_str()).collect();

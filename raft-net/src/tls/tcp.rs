@@ -5,13 +5,14 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use std::{fmt, io};
 
+use rustls::crypto::CryptoProvider;
 use rustls::pki_types::CertificateDer;
-use rustls::server::WebPkiClientVerifier;
+use rustls::server::{ClientHello, WebPkiClientVerifier};
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
-use rustls::{AlertDescription, CertificateError, CipherSuite, Error, InvalidMessage, ServerConfig};
+use rustls::{AlertDescription, CertificateError, CipherSuite, Error, InvalidMessage, NamedGroup, ServerConfig};
 use x509_parser::prelude::X509Certificate;
 
-use crate::tls::algorithms::provider;
+use crate::tls::algorithms::{provider, provider_with_p384};
 use crate::tls::authority;
 use crate::tls::explain::{malformed, out_of_date};
 pub use crate::tls::filter::CommonName;
@@ -76,6 +77,8 @@ impl ServerSettings {
 #[derive(Clone)]
 pub struct ServerIdentity {
     config: Arc<ServerConfig>,
+    /// For the clients that prefer P-384. Nearly all others offer it too, and would be made to use it.
+    config_with_p384: Arc<ServerConfig>,
     restrictions: Arc<Restrictions>,
     revoked: Arc<RevocationList>,
     known_cas: Arc<KnownCas>,
@@ -129,25 +132,28 @@ impl ServerIdentity {
         let (not_before, not_after) = validity(&chain, &authorities);
         let authority_valid_until = authority::valid_until(&chain, &authorities);
         let known_cas = Arc::new(KnownCas::new(&authorities, &chain));
-        let mut provider = provider();
-        provider.cipher_suites.retain(|suite| suite.tls13().is_some() || settings.allows_for_tls12(suite.suite()));
-        let provider = Arc::new(provider);
         let verifier =
-            match roots.map(|roots| WebPkiClientVerifier::builder_with_provider(roots.into(), provider.clone())) {
+            match roots.map(|roots| WebPkiClientVerifier::builder_with_provider(roots.into(), provider().into())) {
                 Some(verifier) if settings.is_client_cert_optional => verifier.allow_unauthenticated().build()?,
                 Some(verifier) => verifier.build()?,
                 None => WebPkiClientVerifier::no_client_auth(),
             };
         // `with_single_cert` would refuse certificates that many clients take, such as those of X.509 version 1.
-        let shown = CertifiedKey::new(chain, provider.key_provider.load_private_key(private_key)?);
-        let mut config = ServerConfig::builder_with_provider(provider)
-            .with_safe_default_protocol_versions()?
-            .with_client_cert_verifier(verifier)
-            .with_cert_resolver(Arc::new(SingleCertAndKey::from(shown)));
-        config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
-        disable_resumption(&mut config);
+        let shown = CertifiedKey::new(chain, provider().key_provider.load_private_key(private_key)?);
+        let shown = Arc::new(SingleCertAndKey::from(shown));
+        let config = |mut provider: CryptoProvider| {
+            provider.cipher_suites.retain(|suite| suite.tls13().is_some() || settings.allows_for_tls12(suite.suite()));
+            let mut config = ServerConfig::builder_with_provider(provider.into())
+                .with_safe_default_protocol_versions()?
+                .with_client_cert_verifier(verifier.clone())
+                .with_cert_resolver(shown.clone());
+            config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
+            disable_resumption(&mut config);
+            Ok::<_, Error>(Arc::new(config))
+        };
         let identity = ServerIdentity {
-            config: Arc::new(config),
+            config: config(provider())?,
+            config_with_p384: config(provider_with_p384())?,
             restrictions: Arc::new(settings.restrictions.clone()),
             revoked: Arc::new(settings.restrictions.load_list()?),
             known_cas,
@@ -178,9 +184,15 @@ impl ServerIdentity {
         ServerIdentity { revoked: Arc::new(list), ..self }
     }
 
-    /// For handshakes. After one, ask whether it [admits](Self::admits) the client.
-    pub fn config(&self) -> Arc<ServerConfig> {
-        self.config.clone()
+    /// For the handshake that begins with `hello`. After it, ask whether the port [admits](Self::admits) the client.
+    pub fn config_for(&self, hello: &ClientHello<'_>) -> Arc<ServerConfig> {
+        let supported = &self.config_with_p384.crypto_provider().kx_groups;
+        let offered = hello.named_groups().unwrap_or_default();
+        let preferred = offered.iter().find(|name| supported.iter().any(|group| group.name() == **name));
+        match preferred {
+            Some(NamedGroup::secp384r1) => self.config_with_p384.clone(),
+            _ => self.config.clone(),
+        }
     }
 
     /// When the certificate expires, or one of the intermediate ones, if that is sooner.

@@ -8,7 +8,7 @@ use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::{AlertDescription, CertificateError, ClientConfig, RootCertStore};
 
 use crate::text::excerpt;
-use crate::tls::algorithms::provider;
+use crate::tls::algorithms::provider_with_p384;
 use crate::tls::explain::out_of_date;
 use crate::tls::identity::{TlsError, authorities};
 use crate::tls::pem::Source;
@@ -33,7 +33,8 @@ pub fn usable(system: Vec<CertificateDer<'static>>) -> RootCertStore {
 /// # Errors
 /// [`TlsError`] names the file and what is wrong with it.
 pub fn config(roots: RootCertStore, own: Option<(&Path, &Path)>) -> Result<ClientConfig, TlsError> {
-    let provider = Arc::new(provider());
+    // In TLS 1.2 the groups must include the curve of the server's certificate.
+    let provider = Arc::new(provider_with_p384());
     let builder = ClientConfig::builder_with_provider(provider.clone()).with_safe_default_protocol_versions()?;
     let builder = builder.with_root_certificates(roots);
     let Some((cert_path, key_path)) = own else { return Ok(builder.with_no_client_auth()) };

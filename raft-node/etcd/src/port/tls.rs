@@ -2,7 +2,8 @@
 
 use raft_net::tcp::{ServerIdentity, explain_handshake};
 use tokio::sync::watch;
-use tokio_rustls::TlsAcceptor;
+use tokio_rustls::LazyConfigAcceptor;
+use tokio_rustls::rustls::server::Acceptor;
 use tokio_rustls::server::TlsStream;
 
 use super::sockets::Stream;
@@ -29,8 +30,13 @@ impl Tls {
         stream: Stream,
         serve: impl FnOnce(TlsStream<Stream>) -> F,
     ) -> Result<F::Output, TlsRefusal> {
-        let acceptor = TlsAcceptor::from(self.0.borrow().config());
-        let stream = acceptor.accept(stream).await;
+        // Boxed, so that a connection does not keep the handshake's memory.
+        let handshake = Box::pin(async {
+            let begun = LazyConfigAcceptor::new(Acceptor::default(), stream).await?;
+            let config = self.0.borrow().config_for(&begun.client_hello());
+            begun.into_stream(config).await
+        });
+        let stream = handshake.await;
         let stream =
             stream.map_err(|error| explain_handshake(&error).map_or(TlsRefusal::Gone, TlsRefusal::Handshake))?;
         let chain = stream.get_ref().1.peer_certificates().unwrap_or_default().to_vec();
