@@ -459,12 +459,8 @@ mod tests {
         while inbox.recv().await != reset {}
         two.close().await;
         while inbox.recv().await != reset {}
-        let found = async {
-            while one.looks_for(NodeId(2)) != [at.to_string(), name.clone()] {
-                tokio::time::sleep(Duration::from_millis(1)).await;
-            }
-        };
-        tokio::time::timeout(Duration::from_secs(20), found).await.expect("it is known where it was");
+        let expected = [at.to_string(), name];
+        testkit::eventually("its last address comes first", async || one.looks_for(NodeId(2)) == expected).await;
     }
 
     #[test]
@@ -516,7 +512,7 @@ mod tests {
         assert!(!looking.is_finished());
         let ((inbound, _inbox), (clients, _clients)) = (mpsc::channel(1), mpsc::channel(1));
         let _node = QuicTransport::bind(node, inbound, clients).unwrap();
-        let connection = tokio::time::timeout(Duration::from_secs(20), looking).await.expect("it is found").unwrap();
+        let connection = testkit::soon("it is found", looking).await.unwrap();
         assert_eq!(connection.remote_address(), at);
     }
 

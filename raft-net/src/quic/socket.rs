@@ -245,7 +245,6 @@ impl fmt::Debug for Writable {
 #[cfg(test)]
 mod tests {
     use std::future::poll_fn;
-    use std::time::Duration;
 
     use super::*;
 
@@ -314,8 +313,7 @@ mod tests {
                 }
                 received
             };
-            let received = tokio::time::timeout(Duration::from_secs(20), all).await.expect("all of them arrive");
-            assert_eq!(received, usize::from(burst));
+            assert_eq!(testkit::soon("all of them arrive", all).await, usize::from(burst));
         }
     }
 

@@ -1,27 +1,14 @@
 //! Integration tests of `raft-net`: real sockets on the loopback interface, real certificates.
 
-mod addresses;
-mod bridge;
-mod certificates;
-mod client;
-mod cluster;
-mod distance;
-mod founding;
+mod admission;
+mod clients;
 mod fuzz;
 mod golden;
-mod hostile;
-mod hosts;
-mod introductions;
-mod moves;
-mod over_tcp;
-mod refusals;
-mod relay;
-mod reports;
-mod requests;
-mod revocation;
+mod paths;
+mod peers;
 mod snapshots;
 mod support;
-mod tcp;
+mod tls;
 
-/// For `support`. See `over_tcp`.
+/// Whether `support` makes each connection over TCP, as it does in `tests/full`.
 const OVER_TCP: bool = false;

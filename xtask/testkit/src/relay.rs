@@ -32,6 +32,13 @@ impl Relay {
         Relay::at(UdpSocket::bind("127.0.0.1:0").await.unwrap(), node, one_way, per_byte, is_lost)
     }
 
+    /// Drops the datagrams that do not fit into an IPv6 packet of `mtu` bytes, in both directions.
+    pub async fn with_mtu(node: SocketAddr, mtu: usize) -> Relay {
+        const HEADERS: usize = 40 + 8;
+        let socket = UdpSocket::bind("127.0.0.1:0").await.unwrap();
+        Relay::spawn(socket, node, Duration::ZERO, Duration::ZERO, move |_, length| HEADERS + length > mtu)
+    }
+
     /// Relays at `socket`. `is_lost` is asked for each packet, and told whether that goes to the node.
     pub fn at(
         socket: UdpSocket,
@@ -39,6 +46,17 @@ impl Relay {
         one_way: Duration,
         per_byte: Duration,
         mut is_lost: impl FnMut(bool) -> bool + Send + 'static,
+    ) -> Relay {
+        Relay::spawn(socket, node, one_way, per_byte, move |to_node, _| is_lost(to_node))
+    }
+
+    /// `is_lost` is also told the packet's length.
+    fn spawn(
+        socket: UdpSocket,
+        node: SocketAddr,
+        one_way: Duration,
+        per_byte: Duration,
+        mut is_lost: impl FnMut(bool, usize) -> bool + Send + 'static,
     ) -> Relay {
         let socket = Arc::new(socket);
         let address = socket.local_addr().unwrap();
@@ -51,7 +69,7 @@ impl Relay {
         tasks.spawn(async move {
             let (mut buffer, mut dialler, mut free_at) = (vec![0; 1 << 16], None, Instant::now());
             while let Ok((length, from)) = socket.recv_from(&mut buffer).await {
-                if is_lost(from != node) {
+                if is_lost(from != node, length) {
                     continue;
                 }
                 let bytes = buffer[..length].to_vec();

@@ -23,7 +23,11 @@ pub struct Site {
 impl Site {
     /// A site with a CA of its own.
     pub fn new() -> Site {
-        let ca = CertificateAuthority::generate(DEFAULT_VALIDITY).expect("a CA");
+        Site::with_ca(CertificateAuthority::generate(DEFAULT_VALIDITY).expect("a CA"))
+    }
+
+    /// A site with this CA.
+    pub fn with_ca(ca: CertificateAuthority) -> Site {
         Site { ca, dir: tempfile::tempdir().expect("a temporary directory"), addresses: Mutex::default() }
     }
 

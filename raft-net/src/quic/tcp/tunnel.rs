@@ -278,7 +278,7 @@ mod tests {
                 claim.keep();
             }
             let running = tunnel.run(reader, address, &inbox, idle);
-            tokio::time::timeout(Duration::from_secs(30), running).await.expect("it ends").unwrap();
+            testkit::soon("it ends", running).await.unwrap();
         }
     }
 }

@@ -5,9 +5,10 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use raft_core::NodeId;
-use raft_net::{CloseCode, Inbound, NetConfig, PeerCheck, Reject, Transport, Unwelcome};
+use raft_net::{CloseCode, Inbound, NetConfig, PeerCheck, Transport, Unwelcome};
+use testkit::Site;
 
-use super::support::{Node, Pki, append, heartbeat};
+use crate::support::{Node, SiteExt as _, append, heartbeat};
 
 /// A peer check that refuses everybody until it is opened.
 #[derive(Clone, Default)]
@@ -27,8 +28,8 @@ impl Door {
 }
 
 /// With a short backoff: a refused node soon tries again.
-fn config(pki: &Pki, id: u64) -> NetConfig {
-    let mut config = pki.config(id);
+fn config(site: &Site, id: u64) -> NetConfig {
+    let mut config = site.config(id);
     config.limits.dial_backoff_max = Duration::from_millis(100);
     config
 }
@@ -59,12 +60,12 @@ impl Node {
 #[tokio::test]
 async fn who_is_refused_hears_why_and_is_let_in_when_the_other_has_changed_its_mind() {
     for refused in [1_u64, 2] {
-        let (pki, door, other) = (Pki::new(), Door::default(), 3 - refused);
-        let mut config_of_other = config(&pki, other);
+        let (site, door, other) = (Site::new(), Door::default(), 3 - refused);
+        let mut config_of_other = config(&site, other);
         config_of_other.peer_check = door.check();
-        let (mut host, mut guest) = (Node::start(config_of_other), Node::start(config(&pki, refused)));
-        host.transport.set_peers(&[(guest.id, guest.address.to_string())].into());
-        guest.transport.set_peers(&[(host.id, host.address.to_string())].into());
+        let (mut host, mut guest) = (Node::start(config_of_other), Node::start(config(&site, refused)));
+        host.set_peer(guest.id, guest.address);
+        guest.set_peer(host.id, host.address);
         for _ in 0..3 {
             let reason = format!("not you,??[31m{refused}");
             let refusal = Inbound::Refused { peer: host.id, code: CloseCode::WrongIncarnation, reason };
@@ -83,17 +84,17 @@ async fn who_is_refused_hears_why_and_is_let_in_when_the_other_has_changed_its_m
 /// All tasks of both nodes run on the test's thread, so none of them would run during a check on that thread.
 #[tokio::test]
 async fn a_check_that_waits_for_the_disk_holds_up_only_its_peer() {
-    let (pki, disk) = (Pki::new(), Arc::new(tokio::sync::Mutex::new(())));
+    let (site, disk) = (Site::new(), Arc::new(tokio::sync::Mutex::new(())));
     let (hanging, (checks, mut checked)) = (disk.clone().lock_owned().await, tokio::sync::mpsc::unbounded_channel());
-    let mut slow = config(&pki, 2);
+    let mut slow = config(&site, 2);
     slow.peer_check = PeerCheck(Arc::new(move |_, _| {
         let _ = checks.send(());
         drop(disk.blocking_lock());
         Ok(())
     }));
-    let (mut host, mut guest) = (Node::start(slow), Node::start(config(&pki, 1)));
-    host.transport.set_peers(&[(guest.id, guest.address.to_string())].into());
-    guest.transport.set_peers(&[(host.id, host.address.to_string())].into());
+    let (mut host, mut guest) = (Node::start(slow), Node::start(config(&site, 1)));
+    host.set_peer(guest.id, guest.address);
+    guest.set_peer(host.id, host.address);
     checked.recv().await.unwrap();
     guest.link_reset(host.id).await;
     guest.send(heartbeat(1, 2, 1));
@@ -109,14 +110,14 @@ async fn a_check_that_waits_for_the_disk_holds_up_only_its_peer() {
 #[tokio::test]
 async fn a_node_that_is_no_peer_any_more_hears_of_it_and_of_its_return() {
     for removed in [1_u64, 2] {
-        let (pki, other) = (Pki::new(), 3 - removed);
-        let (mut host, mut guest) = (Node::start(config(&pki, other)), Node::start(config(&pki, removed)));
-        guest.transport.set_peers(&[(host.id, host.address.to_string())].into());
+        let (site, other) = (Site::new(), 3 - removed);
+        let (mut host, mut guest) = (Node::start(config(&site, other)), Node::start(config(&site, removed)));
+        guest.set_peer(host.id, host.address);
         for _ in 0..2 {
             let Inbound::Refused { code, reason, .. } = guest.verdict(host.id).await else { panic!("it is no peer") };
             assert_eq!((code, reason), (CloseCode::WrongNode, format!("node {removed} is not a peer")));
         }
-        host.transport.set_peers(&[(guest.id, guest.address.to_string())].into());
+        host.set_peer(guest.id, guest.address);
         guest.is_let_in(host.id).await;
         host.is_let_in(guest.id).await;
         // Now it is removed while it is connected.
@@ -124,30 +125,4 @@ async fn a_node_that_is_no_peer_any_more_hears_of_it_and_of_its_return() {
         let refusal = guest.verdict(host.id).await;
         assert!(matches!(refusal, Inbound::Refused { code: CloseCode::Removed, .. }), "{refusal:?}");
     }
-}
-
-/// A node that cannot check its peers, say because its disk fails, closes each connection with `CannotTell`. Its peer
-/// took that for a success, and dialled again at once: 30 times a second, for as long as it lasted.
-#[tokio::test]
-async fn a_peer_that_cannot_tell_is_dialled_less_and_less_often() {
-    let (pki, refuses) = (Pki::new(), AtomicBool::new(false));
-    let (mut dialler, mut judge) = (pki.config(1), pki.config(2));
-    // The bound of the random wait doubles each time: a dozen connections take a second, and 25 take minutes.
-    for limits in [&mut dialler.limits, &mut judge.limits] {
-        (limits.dial_backoff_min, limits.dial_backoff_max) = (Duration::from_millis(1), Duration::from_hours(1));
-    }
-    // Refuses the second stream of each connection. The dialler opens that one only after it has admitted this node.
-    judge.peer_check = PeerCheck(Arc::new(move |_, _| {
-        let is_second = refuses.fetch_xor(true, Ordering::Relaxed);
-        if is_second { Err(Unwelcome::CannotTell("the disk does not answer".into())) } else { Ok(()) }
-    }));
-    let (mut dialler, mut judge) = (Node::start(dialler), Node::start(judge));
-    judge.transport.set_peers(&[(dialler.id, dialler.address.to_string())].into());
-    dialler.transport.set_peers(&[(judge.id, judge.address.to_string())].into());
-    // It is connected, and disconnected again.
-    dialler.link_reset(judge.id).await;
-    dialler.link_reset(judge.id).await;
-    tokio::time::sleep(Duration::from_secs(1)).await;
-    let refusals = judge.stats().rejected(Reject::Busy);
-    assert!((1..25).contains(&refusals), "{refusals}");
 }

@@ -1,15 +1,18 @@
 //! Clients: their connections, and the limit to them.
 
-use raft_core::NodeId;
-use raft_net::{ClientEndpoint, CloseCode, DialError, Limits, Reject};
+mod full;
 
-use crate::support::{Node, Pki, soon};
+use raft_core::NodeId;
+use raft_net::{CloseCode, DialError, Limits, Reject};
+use testkit::{Site, eventually, soon};
+
+use crate::support::{Node, SiteExt as _, close_code};
 
 #[tokio::test]
 async fn a_client_is_handed_over_by_name_and_served() {
-    let pki = Pki::new();
-    let mut node = Node::start(pki.config(1));
-    let endpoint = ClientEndpoint::new(&pki.identity(&pki.client("alice")), Limits::default()).unwrap();
+    let site = Site::new();
+    let mut node = Node::start(site.config(1));
+    let endpoint = site.alice(Limits::default());
     let dialled = endpoint.connect(NodeId(1), &node.address.to_string()).await.unwrap();
     let accepted = soon("client", node.clients.recv()).await.unwrap();
     assert_eq!(accepted.name, "alice");
@@ -34,20 +37,13 @@ async fn a_client_is_handed_over_by_name_and_served() {
     assert!(traffic > 0);
     soon("close", endpoint.close()).await;
     soon("noticed", accepted.connection.closed()).await;
-    while node.stats().clients_connected > 0 {
-        tokio::task::yield_now().await;
-    }
+    eventually("it is no longer counted", async || node.stats().clients_connected == 0).await;
     assert!(node.stats().udp_bytes_sent >= traffic, "what has been sent stays counted");
 }
 
 /// Waits until the connection uses packets of `payload` bytes. Returns how many probes that took.
 async fn probes_until(connection: &quinn::Connection, payload: u16) -> u64 {
-    let found = async {
-        while connection.stats().path.current_mtu != payload {
-            tokio::time::sleep(std::time::Duration::from_millis(1)).await;
-        }
-    };
-    soon("large packets", found).await;
+    eventually("large packets", async || connection.stats().path.current_mtu == payload).await;
     let path = connection.stats().path;
     path.sent_plpmtud_probes - path.lost_plpmtud_probes
 }
@@ -56,11 +52,11 @@ async fn probes_until(connection: &quinn::Connection, payload: u16) -> u64 {
 #[cfg(target_os = "linux")]
 #[tokio::test]
 async fn a_client_and_its_node_find_the_size_of_their_packets_with_one_probe_each() {
-    let pki = Pki::new();
-    let mut node = Node::start(pki.config(1));
+    let site = Site::new();
+    let mut node = Node::start(site.config(1));
     for max_udp_payload in [6500, 1473, 1472, 1200] {
         let limits = Limits { max_udp_payload, ..Limits::default() };
-        let endpoint = ClientEndpoint::new(&pki.identity(&pki.client("alice")), limits).unwrap();
+        let endpoint = site.alice(limits);
         let dialled = endpoint.connect(NodeId(1), &node.address.to_string()).await.unwrap();
         let accepted = soon("client", node.clients.recv()).await.unwrap();
         for end in [&dialled, &accepted.connection] {
@@ -69,48 +65,29 @@ async fn a_client_and_its_node_find_the_size_of_their_packets_with_one_probe_eac
     }
 }
 
-/// The shorter of the two idle timeouts counts, and the client does not know the node's.
-#[tokio::test]
-async fn a_node_keeps_a_connection_alive_if_the_client_does_not() {
-    let pki = Pki::new();
-    let mut node = Node::start(pki.config(1));
-    let hour = std::time::Duration::from_hours(1);
-    let limits = Limits { keep_alive: hour, idle_timeout: 2 * hour, ..Limits::default() };
-    let endpoint = ClientEndpoint::new(&pki.identity(&pki.client("alice")), limits).unwrap();
-    let dialled = endpoint.connect(NodeId(1), &node.address.to_string()).await.unwrap();
-    let _accepted = soon("client", node.clients.recv()).await.unwrap();
-    let closed = tokio::time::timeout(Limits::default().idle_timeout * 3 / 2, dialled.closed()).await;
-    assert!(closed.is_err(), "{closed:?}");
-}
-
 #[tokio::test]
 async fn one_client_too_many_is_turned_away() {
-    let pki = Pki::new();
-    let mut config = pki.config(1);
+    let site = Site::new();
+    let mut config = site.config(1);
     config.limits.max_clients = 1;
     let mut node = Node::start(config);
-    let endpoint = ClientEndpoint::new(&pki.identity(&pki.client("alice")), Limits::default()).unwrap();
+    let endpoint = site.alice(Limits::default());
     let address = node.address.to_string();
     let _first = endpoint.connect(NodeId(1), &address).await.unwrap();
     let _served = soon("client", node.clients.recv()).await.unwrap();
     let second = endpoint.connect(NodeId(1), &address).await.unwrap();
-    match soon("closed", second.closed()).await {
-        quinn::ConnectionError::ApplicationClosed(close) => {
-            assert_eq!(close.error_code.into_inner(), CloseCode::Busy as u64);
-        }
-        other => panic!("{other}"),
-    }
+    assert_eq!(close_code(&second).await, CloseCode::Busy as u64);
     assert_eq!(node.stats().rejected(Reject::Busy), 1);
     assert_eq!(node.transport.metrics().refuses_clients(), Some(1));
 }
 
 #[tokio::test]
 async fn an_idle_client_gives_its_place_to_a_new_one() {
-    let pki = Pki::new();
-    let mut config = pki.config(1);
+    let site = Site::new();
+    let mut config = site.config(1);
     config.limits.max_clients = 1;
     let mut node = Node::start(config);
-    let endpoint = ClientEndpoint::new(&pki.identity(&pki.client("alice")), Limits::default()).unwrap();
+    let endpoint = site.alice(Limits::default());
     let address = node.address.to_string();
     let first = endpoint.connect(NodeId(1), &address).await.unwrap();
     let mut idle = soon("client", node.clients.recv()).await.unwrap();
@@ -123,9 +100,9 @@ async fn an_idle_client_gives_its_place_to_a_new_one() {
 
 #[tokio::test]
 async fn a_client_that_finds_nobody_says_so() {
-    let pki = Pki::new();
+    let site = Site::new();
     let limits = Limits { handshake_timeout: std::time::Duration::from_millis(100), ..Limits::default() };
-    let endpoint = ClientEndpoint::new(&pki.identity(&pki.client("alice")), limits).unwrap();
+    let endpoint = site.alice(limits);
     let silent = std::net::UdpSocket::bind("127.0.0.1:0").unwrap();
     let error = endpoint.connect(NodeId(1), &silent.local_addr().unwrap().to_string()).await.unwrap_err();
     assert!(matches!(error, DialError::Timeout { node: NodeId(1), .. }), "{error}");

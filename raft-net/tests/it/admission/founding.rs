@@ -5,8 +5,9 @@ use std::sync::Arc;
 use raft_core::NodeId;
 use raft_net::founding::{Answer, Asker, FoundingId, Foundings, Question, Rules, Stated};
 use raft_net::{ClientEndpoint, CloseCode, Inbound, Limits, NetConfig, Transport as _};
+use testkit::{CLUSTER, Site, eventually, soon};
 
-use super::support::{CLUSTER, Node, Pki, connect, heartbeat, on_the_way, soon};
+use crate::support::{Node, SiteExt as _, connect, heartbeat, on_the_way};
 
 fn foundings(node: &Node) -> Foundings {
     node.transport.reports().foundings()
@@ -48,10 +49,10 @@ async fn refusal(node: &mut Node) -> (CloseCode, String) {
 
 #[tokio::test]
 async fn peers_with_different_ids_exchange_nothing_and_name_each_other() {
-    let pki = Pki::new();
+    let site = Site::new();
     let mut nodes = [1, 2].map(|id| {
         let about = "its address".into();
-        start(pki.config_with(id, |config| config.about = about), another())
+        start(site.config_with(id, |config| config.about = about), another())
     });
     let peers = nodes.iter().map(|node| (node.id, node.address.to_string())).collect();
     nodes.iter_mut().for_each(|node| node.transport.set_peers(&peers));
@@ -67,16 +68,16 @@ async fn peers_with_different_ids_exchange_nothing_and_name_each_other() {
 
 #[tokio::test]
 async fn a_stranger_of_another_founding_or_one_that_the_rules_refuse_is_not_introduced() {
-    let pki = Pki::new();
-    let mut node = start(pki.config(2), another());
+    let site = Site::new();
+    let mut node = start(site.config(2), another());
     node.transport.take_introductions(true);
     for (id, stated, expected) in [
         (1, another(), CloseCode::WrongCluster),
         (3, another(), CloseCode::WrongCluster),
         (1, Stated::Founder, CloseCode::WrongNode),
     ] {
-        let mut stranger = start(pki.config(id), stated);
-        stranger.transport.set_peers(&[(node.id, node.address.to_string())].into());
+        let mut stranger = start(site.config(id), stated);
+        stranger.set_peer(node.id, node.address);
         assert_eq!(refusal(&mut stranger).await.0, expected);
     }
     assert!(node.inbox.try_recv().is_err());
@@ -84,19 +85,14 @@ async fn a_stranger_of_another_founding_or_one_that_the_rules_refuse_is_not_intr
 
 #[tokio::test]
 async fn a_connection_outlasts_a_binding_to_the_same_id_and_ends_at_one_to_another() {
-    let (pki, id) = (Pki::new(), another());
-    let mut nodes = [1, 2, 3].map(|id| start(pki.config(id), Stated::Nothing));
+    let (site, id) = (Site::new(), another());
+    let mut nodes = [1, 2, 3].map(|id| start(site.config(id), Stated::Nothing));
     connect(&mut nodes).await;
     for (node, stated) in nodes.iter().zip([id, id, another()]) {
         foundings(node).state(stated);
     }
     nodes[0].link_reset(NodeId(3)).await;
-    let is_restated = async {
-        while foundings(&nodes[0]).stated_by(NodeId(2)) != Some(id) {
-            tokio::task::yield_now().await;
-        }
-    };
-    soon("the new statement", is_restated).await;
+    eventually("the new statement", async || foundings(&nodes[0]).stated_by(NodeId(2)) == Some(id)).await;
     assert_eq!(foundings(&nodes[0]).stated_by(NodeId(3)), None);
     nodes[0].send(heartbeat(1, 2, 7));
     while !matches!(nodes[1].next().await, Inbound::Messages { .. }) {}
@@ -105,10 +101,10 @@ async fn a_connection_outlasts_a_binding_to_the_same_id_and_ends_at_one_to_anoth
 
 #[tokio::test]
 async fn a_node_of_another_founding_forwards_nothing() {
-    let (pki, id) = (Pki::new(), another());
-    let node = start(pki.config(2), Stated::Nothing);
+    let (site, id) = (Site::new(), another());
+    let node = start(site.config(2), Stated::Nothing);
     let forward = async |stated| {
-        let endpoint = ClientEndpoint::forwarding(&pki.identity(&pki.node(CLUSTER, 1)), Limits::default()).unwrap();
+        let endpoint = ClientEndpoint::forwarding(&site.node_tls(NodeId(1)), Limits::default()).unwrap();
         let endpoint = on_the_way(endpoint);
         let connection = endpoint.stating(stated).connect(node.id, &node.address.to_string()).await.unwrap();
         let opened = soon("room for a request", connection.open_bi()).await;
@@ -125,20 +121,20 @@ async fn a_node_of_another_founding_forwards_nothing() {
 
 #[tokio::test]
 async fn any_node_of_the_authority_answers_an_inquiry_and_no_other() {
-    let (pki, foreign) = (Pki::new(), Pki::new());
-    let asker = start(pki.config(1), Stated::Founder);
+    let (site, foreign) = (Site::new(), Site::new());
+    let asker = start(site.config(1), Stated::Founder);
     let question = Question { data_dir: 1, founding: Some(FoundingId::random()), claim: None };
     let ask = async |node: Node| foundings(&asker).ask(NodeId(2), &node.address.to_string(), question).await;
     let answer = Answer { has_committed: true, admits: true, was_recovered: true };
-    assert_eq!(ask(start(pki.config(7), another())).await, Some(answer));
-    let mut renamed = pki.config(2);
+    assert_eq!(ask(start(site.config(7), another())).await, Some(answer));
+    let mut renamed = site.config(2);
     renamed.cluster = "other".into();
-    renamed.tls = pki.identity(&pki.node("other", 2));
+    renamed.tls = site.tls(&site.node("other", 2));
     assert_eq!(ask(start(renamed, another())).await, Some(Answer { admits: false, ..answer }));
-    assert_eq!(ask(Node::start(pki.config(2))).await, None, "it has no rules");
+    assert_eq!(ask(Node::start(site.config(2))).await, None, "it has no rules");
     // This node trusts the asker's authority, but its own certificate is from another.
     let (own, both) =
-        (foreign.node(CLUSTER, 2), [&pki, &foreign].map(|pki| pki.0.credentials().cert_pem.clone()).concat());
+        (foreign.node(CLUSTER, 2), [&site, &foreign].map(|site| site.ca().credentials().cert_pem.clone()).concat());
     let tls = raft_net::TlsIdentity::from_pem(&both, &own.cert_pem, &own.key_pem).unwrap();
-    assert_eq!(ask(start(pki.config_with(2, |config| config.tls = tls), another())).await, None);
+    assert_eq!(ask(start(site.config_with(2, |config| config.tls = tls), another())).await, None);
 }

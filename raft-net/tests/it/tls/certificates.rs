@@ -11,14 +11,15 @@ use raft_net::pki::{CertificateAuthority, Credentials, DEFAULT_VALIDITY};
 use raft_net::{ClientEndpoint, Limits, NetConfig, TlsError, TlsIdentity, explain};
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use testkit::{CLUSTER, Site, soon};
 
-use crate::support::{CLUSTER, Node, Pki, soon};
+use crate::support::{Node, SiteExt as _};
 
 fn file(name: &str) -> Vec<u8> {
     fs::read(Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/pki").join(name)).unwrap()
 }
 
-fn text(name: &str) -> String {
+pub(super) fn text(name: &str) -> String {
     String::from_utf8(file(name)).unwrap()
 }
 
@@ -123,6 +124,19 @@ async fn what_openssl_makes_serves_a_client() {
         let mut node = Node::start(NetConfig::new(NodeId(1), CLUSTER, ([127, 0, 0, 1], 0).into(), identity));
         let _connection = client.connect(NodeId(1), &node.address.to_string()).await.unwrap();
         assert_eq!(soon("client", node.clients.recv()).await.unwrap().name, "alice");
+    }
+}
+
+#[test]
+fn an_ed25519_key_may_include_its_public_key() {
+    let own = rcgen::KeyPair::from_pem(&text("ed25519.key")).unwrap();
+    // Version 2 of PKCS #8: the algorithm and the private key as in version 1, and then the public key.
+    let fields = [b"\x02\x01\x01", &own.serialized_der()[5..]].concat();
+    // As in RFC 5958, and with the tags that ring 0.16 wrote.
+    for tags in [&b"\x81\x21\x00"[..], b"\xa1\x23\x03\x21\x00"] {
+        let fields = [&fields, tags, own.public_key_raw()].concat();
+        let key = [&[0x30, fields.len() as u8], &fields[..]].concat();
+        load([file("ca.pem"), file("ed25519.pem"), key]).unwrap();
     }
 }
 
@@ -288,7 +302,7 @@ fn an_authority_from_openssl_signs() {
 }
 
 /// What a client with `own` is told when it dials `node` as node 1.
-async fn complaint(own: &TlsIdentity, node: &Node) -> String {
+pub(super) async fn complaint(own: &TlsIdentity, node: &Node) -> String {
     let endpoint = ClientEndpoint::new(own, Limits::default()).unwrap();
     match endpoint.connect(NodeId(1), &node.address.to_string()).await {
         Ok(connection) => explain(&soon("refusal", connection.closed()).await),
@@ -298,34 +312,19 @@ async fn complaint(own: &TlsIdentity, node: &Node) -> String {
 
 #[tokio::test]
 async fn a_failed_handshake_says_whose_certificate_is_at_fault_and_why() {
-    let (pki, other) = (Pki::new(), Pki::new());
-    let (alice, node) = (pki.identity(&pki.client("alice")), Node::start(pki.config(1)));
+    let (site, other) = (Site::new(), Site::new());
+    let (alice, node) = (site.client_tls("alice"), Node::start(site.config(1)));
     let said = complaint(&alice, &Node::start(other.config(1))).await;
     assert!(
         said.ends_with("its certificate is signed by another authority than the CA that this end trusts"),
         "{said}"
     );
-    let said = complaint(&alice, &Node::start(pki.config(2))).await;
+    let said = complaint(&alice, &Node::start(site.config(2))).await;
     assert!(said.ends_with("is for node 2 of cluster `test`, not for node 1 of cluster `test`"), "{said}");
-    let stranger = pki.0.issue_client("prod", "alice", DEFAULT_VALIDITY).unwrap();
-    let said = complaint(&pki.identity(&stranger), &node).await;
+    let stranger = site.ca().issue_client("prod", "alice", DEFAULT_VALIDITY).unwrap();
+    let said = complaint(&site.tls(&stranger), &node).await;
     assert!(said.ends_with("is for node 1 of cluster `test`, not for node 1 of cluster `prod`"), "{said}");
-    let (both, own) = ([&pki, &other].map(|pki| &*pki.0.credentials().cert_pem).concat(), other.client("alice"));
+    let (both, own) = ([&site, &other].map(|site| &*site.ca().credentials().cert_pem).concat(), other.client("alice"));
     let said = complaint(&TlsIdentity::from_pem(&both, &own.cert_pem, &own.key_pem).unwrap(), &node).await;
     assert!(said.contains("refuses this end's certificate, which is signed by another authority"), "{said}");
-
-    let briefly = Duration::from_secs(3);
-    let expiring = pki.identity(&pki.0.issue_client(CLUSTER, "alice", briefly).unwrap());
-    let tls = pki.identity(&pki.0.issue_node(CLUSTER, NodeId(1), briefly).unwrap());
-    tokio::time::sleep(briefly + Duration::from_secs(1)).await;
-    let said = complaint(&expiring, &node).await;
-    assert!(
-        said.contains("this end's certificate, which has expired at 2") && said.contains("its clock says 2"),
-        "{said}"
-    );
-    let said = complaint(&alice, &Node::start(pki.config_with(1, |config| config.tls = tls))).await;
-    assert!(
-        said.contains("its certificate has expired at 2") && said.contains("this machine's clock says 2"),
-        "{said}"
-    );
 }

@@ -1,13 +1,14 @@
 //! Streams for requests on the connection between two peers.
 
 use raft_net::NoStream;
+use testkit::{Site, soon};
 
-use crate::support::{Node, Pki, connect, heartbeat, soon};
+use crate::support::{Node, SiteExt as _, connect, heartbeat};
 
 #[tokio::test]
 async fn only_a_peer_that_forwards_takes_requests_and_heartbeats_pass_those_that_it_does_not_read() {
-    let pki = Pki::new();
-    let mut nodes = [1, 2].map(|id| Node::start(pki.config_with(id, |config| config.forwarding = id == 2)));
+    let site = Site::new();
+    let mut nodes = [1, 2].map(|id| Node::start(site.config_with(id, |config| config.forwarding = id == 2)));
     connect(&mut nodes).await;
     let [one, two] = &mut nodes;
     let refused = two.transport.reports().for_requests(one.id).unwrap().open();

@@ -4,12 +4,12 @@ use std::time::Duration;
 
 use quinn::Connection;
 use raft_core::{Entries, Message, NodeId};
-use raft_net::{ClientEndpoint, CongestionControl, Limits, QuicTransport};
+use raft_net::{CongestionControl, Limits, QuicTransport};
+use testkit::{Relay, Site, soon};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
-use crate::relay::Relay;
-use crate::support::{Node, Pki, append, cluster, soon};
+use crate::support::{Node, SiteExt as _, append, cluster};
 
 const ONE_WAY: Duration = Duration::from_millis(10);
 
@@ -22,13 +22,12 @@ async fn gets_a_large_window(connection: Connection) -> Connection {
 
 #[tokio::test]
 async fn only_so_many_distant_clients_have_large_windows_at_a_time() {
-    let pki = Pki::new();
-    let mut node = Node::start(pki.config(1));
-    let identity = pki.identity(&pki.client("alice"));
+    let site = Site::new();
+    let mut node = Node::start(site.config(1));
     let (mut kept, mut writers) = (Vec::new(), JoinSet::new());
     for _ in 0..17 {
         let relay = Relay::start(node.address, ONE_WAY, Duration::ZERO).await;
-        let endpoint = ClientEndpoint::new(&identity, Limits::default()).unwrap();
+        let endpoint = site.alice(Limits::default());
         writers.spawn(gets_a_large_window(endpoint.connect(NodeId(1), &relay.address.to_string()).await.unwrap()));
         kept.push((relay, endpoint, soon("client", node.clients.recv()).await.unwrap()));
     }
@@ -45,9 +44,9 @@ async fn only_so_many_distant_clients_have_large_windows_at_a_time() {
 /// They would wait in the queue of a narrow link, and heartbeats behind them.
 #[tokio::test]
 async fn on_a_short_path_few_bytes_are_in_flight_however_large_the_windows() {
-    let pki = Pki::new();
-    let mut node = Node::start(pki.config(1));
-    let endpoint = ClientEndpoint::new(&pki.identity(&pki.client("alice")), Limits::default()).unwrap();
+    let site = Site::new();
+    let mut node = Node::start(site.config(1));
+    let endpoint = site.alice(Limits::default());
     let dialled = endpoint.connect(NodeId(1), &node.address.to_string()).await.unwrap();
     let accepted = soon("client", node.clients.recv()).await.unwrap().connection;
     let replies = async {
@@ -65,10 +64,10 @@ async fn on_a_short_path_few_bytes_are_in_flight_however_large_the_windows() {
 /// Without slow start, the window of a long path would take many seconds to grow.
 #[tokio::test]
 async fn a_node_that_was_dialled_before_it_ran_is_served_with_a_slow_start() {
-    let pki = Pki::new();
-    let node = Node::start(pki.config(1));
+    let site = Site::new();
+    let node = Node::start(site.config(1));
     let relay = Relay::losing(4, node.address, ONE_WAY, Duration::ZERO).await;
-    let endpoint = ClientEndpoint::new(&pki.identity(&pki.client("alice")), Limits::default()).unwrap();
+    let endpoint = site.alice(Limits::default());
     let dialled = endpoint.connect(NodeId(1), &relay.address.to_string()).await.unwrap();
     assert!(dialled.stats().path.lost_packets > 0);
     assert_eq!(dialled.congestion_state().metrics().ssthresh, Some(u64::MAX));
@@ -79,13 +78,13 @@ async fn each_end_sends_with_its_own_congestion_control() {
     use CongestionControl::{Bbr, Cubic};
     // Only Cubic has a threshold for its slow start.
     let used = |end: &Connection| if end.congestion_state().metrics().ssthresh.is_some() { Cubic } else { Bbr };
-    let pki = Pki::new();
+    let site = Site::new();
     for (of_node, of_client) in [(Bbr, Cubic), (Cubic, Bbr)] {
-        let config = pki.config_with(1, |config| config.congestion_control = of_node);
+        let config = site.config_with(1, |config| config.congestion_control = of_node);
         let (inbound, _inbox) = mpsc::channel(16);
         let (client_sender, mut clients) = mpsc::channel(16);
         let node = QuicTransport::bind(config, inbound, client_sender).unwrap();
-        let endpoint = ClientEndpoint::new(&pki.identity(&pki.client("alice")), Limits::default()).unwrap();
+        let endpoint = site.alice(Limits::default());
         let endpoint = endpoint.with_congestion_control(of_client);
         let dialled = endpoint.connect(NodeId(1), &node.local_addr().unwrap().to_string()).await.unwrap();
         let accepted = soon("client", clients.recv()).await.unwrap();
@@ -96,8 +95,8 @@ async fn each_end_sends_with_its_own_congestion_control() {
 /// It would be rejected, and the leader would send the entries again.
 #[tokio::test]
 async fn a_probe_does_not_overtake_the_entries_before_it() {
-    let pki = Pki::new();
-    let mut nodes = cluster(&pki, 2).await;
+    let site = Site::new();
+    let mut nodes = cluster(&site, 2).await;
     let mut probe = append(1, 2, 2, 1);
     if let Message::AppendEntries(append) = &mut probe.body {
         append.entries = Entries::default();

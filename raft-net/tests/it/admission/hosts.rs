@@ -4,8 +4,8 @@ use std::fs;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
-use quinn::crypto::rustls::{QuicClientConfig, QuicServerConfig};
-use quinn::{Connection, Endpoint};
+use data_encoding::HEXLOWER;
+use quinn::Connection;
 use raft_core::NodeId;
 use raft_net::founding::{Answer, Asker, Question, Rules};
 use raft_net::hosts::{Holder, HostFiles, SecretPeers};
@@ -13,12 +13,14 @@ use raft_net::pki::{CertificateAuthority, Credentials};
 use raft_net::{ALPN_CLIENT, ALPN_HOST, ALPN_HOST_FORWARD, ALPN_NODE, ClientEndpoint, Inbound, Limits};
 use raft_net::{NetConfig, TlsIdentity, Transport as _};
 use rcgen::ExtendedKeyUsagePurpose::{self, ClientAuth, ServerAuth};
-use rcgen::{CertificateParams, CertificateRevocationListParams, DnType, Issuer, KeyPair, RevokedCertParams};
-use rustls::pki_types::pem::PemObject as _;
-use rustls::pki_types::{CertificateDer, PrivateKeyDer};
-use tempfile::TempDir;
+use rcgen::{CertificateParams, CertificateRevocationListParams, DnType, KeyPair, RevokedCertParams};
+use rustls::crypto::aws_lc_rs::default_provider;
+use testkit::{CLUSTER, Site, soon};
 
-use super::support::{CLUSTER, Node, Pki, connect, heartbeat, on_the_way, soon, way_to_node, way_to_server};
+use crate::support::{
+    Node, SiteExt as _, connect, dial_from, heartbeat, listen, on_the_way, plain_server, signed, state_no_founding,
+    way_to_server,
+};
 
 const BOTH: &[ExtendedKeyUsagePurpose] = &[ServerAuth, ClientAuth];
 /// The hosts of node 1, of node 2, and of no member.
@@ -27,26 +29,8 @@ const TWO: &str = "127.0.0.12";
 const OTHER: &str = "127.0.0.13";
 const SERIAL: u64 = 77;
 
-#[derive(Clone)]
-struct Own {
-    chain: Vec<CertificateDer<'static>>,
-    cert_pem: String,
-    key_pem: String,
-}
-
-impl Own {
-    fn key(&self) -> PrivateKeyDer<'static> {
-        PrivateKeyDer::from_pem_slice(self.key_pem.as_bytes()).unwrap()
-    }
-}
-
 struct Authority {
-    pki: Pki,
-    dir: TempDir,
-}
-
-fn provider() -> Arc<rustls::crypto::CryptoProvider> {
-    Arc::new(rustls::crypto::aws_lc_rs::default_provider())
+    site: Site,
 }
 
 fn any_port(host: &str) -> SocketAddr {
@@ -55,31 +39,24 @@ fn any_port(host: &str) -> SocketAddr {
 
 impl Authority {
     fn new() -> Self {
-        Authority { pki: Pki::new(), dir: tempfile::tempdir().unwrap() }
-    }
-
-    fn issuer(&self) -> Issuer<'static, KeyPair> {
-        let ca = self.pki.0.credentials();
-        Issuer::from_ca_cert_pem(&ca.cert_pem, KeyPair::from_pem(&ca.key_pem).unwrap()).unwrap()
+        Authority { site: Site::new() }
     }
 
     /// Its common name is its first host. Certificates for node 1's host have the number [`SERIAL`].
-    fn issue(&self, hosts: &[&str], uses: &[ExtendedKeyUsagePurpose]) -> Own {
+    fn issue(&self, hosts: &[&str], uses: &[ExtendedKeyUsagePurpose]) -> Credentials {
         let mut params =
             CertificateParams::new(hosts.iter().map(|host| (*host).to_owned()).collect::<Vec<_>>()).unwrap();
         params.distinguished_name.push(DnType::CommonName, hosts[0]);
         params.extended_key_usages = uses.to_vec();
         params.serial_number = (hosts == [ONE]).then(|| SERIAL.into());
-        let key = KeyPair::generate().unwrap();
-        let cert = params.signed_by(&key, &self.issuer()).unwrap();
-        Own { chain: vec![cert.der().clone()], cert_pem: cert.pem(), key_pem: key.serialize_pem() }
+        signed(&params, &self.site)
     }
 
     /// Those of a sound node at this host.
     fn files(&self, host: &str) -> HostFiles {
-        let (own, path) = (self.issue(&[host], BOTH), |ending| self.dir.path().join(format!("{host}.{ending}")));
+        let (own, path) = (self.issue(&[host], BOTH), |ending| self.site.dir().join(format!("{host}.{ending}")));
         for (ending, text) in
-            [("ca", &self.pki.0.credentials().cert_pem), ("pem", &own.cert_pem), ("key", &own.key_pem)]
+            [("ca", &self.site.ca().credentials().cert_pem), ("pem", &own.cert_pem), ("key", &own.key_pem)]
         {
             fs::write(path(ending), text).unwrap();
         }
@@ -87,7 +64,7 @@ impl Authority {
     }
 
     /// Those of a node that has a server certificate for `host`, and dials with `client`.
-    fn pair(&self, host: &str, client: &Own) -> HostFiles {
+    fn pair(&self, host: &str, client: &Credentials) -> HostFiles {
         let mut files = self.files(host);
         let server = self.issue(&[host], &[ServerAuth]);
         let dialling = (files.cert.with_extension("client"), files.cert.with_extension("client-key"));
@@ -121,7 +98,7 @@ impl Authority {
             revoked_certs: vec![revoked],
             key_identifier_method: rcgen::KeyIdMethod::Sha256,
         };
-        let (list, path) = (list.signed_by(&self.issuer()).unwrap(), self.dir.path().join("crl"));
+        let (list, path) = (list.signed_by(&self.site.issuer()).unwrap(), self.site.dir().join("crl"));
         fs::write(&path, if is_pem { list.pem().unwrap().into_bytes() } else { list.der().to_vec() }).unwrap();
         let mut files = self.files(host);
         files.restrictions.revocation_list = Some(path);
@@ -132,30 +109,23 @@ impl Authority {
     async fn call(
         &self,
         node: &Node,
-        own: &Own,
+        own: &Credentials,
         source: &str,
         alpn: &[u8],
         stated: Stated,
     ) -> Result<Connection, String> {
-        let mut roots = rustls::RootCertStore::empty();
-        roots.add(CertificateDer::from_pem_slice(self.pki.0.credentials().cert_pem.as_bytes()).unwrap()).unwrap();
-        let tls =
-            rustls::ClientConfig::builder_with_provider(provider()).with_safe_default_protocol_versions().unwrap();
-        let mut tls = tls.with_root_certificates(roots).with_client_auth_cert(own.chain.clone(), own.key()).unwrap();
-        tls.alpn_protocols = vec![alpn.to_vec()];
-        let config = quinn::ClientConfig::new(Arc::new(QuicClientConfig::try_from(tls).unwrap()));
-        let address = way_to_node(any_port(source).ip(), node.address).await;
-        let connecting = Endpoint::client(any_port(source)).unwrap().connect_with(config, address, TWO).unwrap();
-        let connection = soon("the handshake", connecting).await.map_err(|error| error.to_string())?;
+        let tls = self.site.plain_client(default_provider(), Some(own), alpn);
+        let dialled = dial_from(any_port(source).ip(), tls, node.address, TWO).await;
+        let connection = dialled.map_err(|error| error.to_string())?;
         if let Ok(mut stream) = connection.open_uni().await {
             let _ = stream.write_all(&postcard::to_vec(&stated).unwrap()).await;
         }
-        super::support::state_no_founding(&connection).await;
+        state_no_founding(&connection).await;
         Ok(connection)
     }
 
     /// Why node 2 refuses this caller, as a peer and as one that forwards.
-    async fn refusal(&self, node: &Node, own: &Own, source: &str, stated: Stated) -> Option<String> {
+    async fn refusal(&self, node: &Node, own: &Credentials, source: &str, stated: Stated) -> Option<String> {
         let as_peer = async {
             let connection = self.call(node, own, source, ALPN_HOST, stated).await?;
             soon("its preface", connection.accept_uni()).await.map(drop).map_err(|error| error.to_string())
@@ -170,13 +140,8 @@ impl Authority {
     }
 
     /// Whether node 1 states who it is to a server at node 2's address that shows this certificate.
-    async fn is_dialled(&self, files: &HostFiles, own: &Own) -> bool {
-        let tls =
-            rustls::ServerConfig::builder_with_provider(provider()).with_safe_default_protocol_versions().unwrap();
-        let mut tls = tls.with_no_client_auth().with_single_cert(own.chain.clone(), own.key()).unwrap();
-        tls.alpn_protocols = vec![ALPN_HOST.to_vec()];
-        let config = quinn::ServerConfig::with_crypto(Arc::new(QuicServerConfig::try_from(tls).unwrap()));
-        let server = Endpoint::server(config, any_port(TWO)).unwrap();
+    async fn is_dialled(&self, files: &HostFiles, own: &Credentials) -> bool {
+        let server = listen(plain_server(default_provider(), own, ALPN_HOST), any_port(TWO));
         let mut node = start(1, ONE, identity(1, ONE, files));
         node.transport.set_peers(&[(NodeId(2), way_to_server(&server).await)].into());
         let stated = async { server.accept().await?.await.ok()?.accept_uni().await.ok()?.read_to_end(100).await.ok() };
@@ -390,18 +355,14 @@ async fn a_connection_with_a_peer_ends_when_its_move_to_another_host_is_committe
 async fn a_server_of_the_authority_that_is_no_node_cannot_answer_an_inquiry() {
     let ca = Authority::new();
     let own = ca.issue(&[TWO], BOTH);
-    let tls = rustls::ServerConfig::builder_with_provider(provider()).with_safe_default_protocol_versions().unwrap();
-    let mut tls = tls.with_no_client_auth().with_single_cert(own.chain.clone(), own.key()).unwrap();
-    tls.alpn_protocols = vec![b"raft-inquiry/1".to_vec()];
-    let config = quinn::ServerConfig::with_crypto(Arc::new(QuicServerConfig::try_from(tls).unwrap()));
-    let server = Endpoint::server(config, any_port(TWO)).unwrap();
+    let server = listen(plain_server(default_provider(), &own, b"raft-inquiry/1"), any_port(TWO));
     let address = way_to_server(&server).await;
     tokio::spawn(async move {
         let connection = server.accept().await?.await.ok()?;
         connection.open_uni().await.ok()?.write_all(&[1, 0, 1]).await.ok()?;
         Some(connection.closed().await)
     });
-    let node = Node::start(ca.pki.config(1));
+    let node = Node::start(ca.site.config(1));
     let question = Question { data_dir: 1, founding: None, claim: None };
     assert_eq!(node.transport.reports().foundings().ask(NodeId(2), &address, question).await, None);
 }
@@ -564,16 +525,14 @@ async fn beside_an_authority_only_listed_nodes_inquire_and_answer_with_the_secre
 
 #[tokio::test]
 async fn the_authority_of_the_secret_certifies_no_host() {
-    let seed = aws_lc_rs::hmac::sign(
-        &aws_lc_rs::hmac::Key::new(aws_lc_rs::hmac::HMAC_SHA256, b"secret"),
-        b"raft-node peer authority 1",
-    );
+    // HMAC-SHA256 of "raft-node peer authority 1", with the key "secret". All versions must derive the same CA.
+    let seed = HEXLOWER.decode(b"4fe8f06a312e93b4f7bb35254093dc22c311ab00cb542e44b6f8e25414feaf93").unwrap();
     let prefix = b"\x30\x2e\x02\x01\x00\x30\x05\x06\x03\x2b\x65\x70\x04\x22\x04\x20";
-    let key = KeyPair::try_from([&prefix[..], seed.as_ref()].concat()).unwrap();
+    let key = KeyPair::try_from([&prefix[..], &seed].concat()).unwrap();
     let mut params = CertificateParams::default();
     params.distinguished_name.push(DnType::CommonName, "raft certificate authority");
     let derived = Credentials { cert_pem: params.self_signed(&key).unwrap().pem(), key_pem: key.serialize_pem() };
-    let derived = Authority { pki: Pki(CertificateAuthority::from_credentials(derived).unwrap()), ..Authority::new() };
+    let derived = Authority { site: Site::with_ca(CertificateAuthority::from_credentials(derived).unwrap()) };
 
     let ca = Authority::new();
     let mut node = start(2, TWO, with_both(2, TWO, &ca.files(TWO), &[ELSEWHERE]));

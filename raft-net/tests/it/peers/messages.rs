@@ -4,13 +4,14 @@ use std::time::Duration;
 
 use raft_core::{GroupId, Message, NodeId};
 use raft_net::{Inbound, NetError, QuicTransport, TlsError, Transport};
+use testkit::{Site, eventually};
 use tokio::sync::mpsc;
 
-use crate::support::{Node, Pki, append, cluster, connect, heartbeat, soon};
+use crate::support::{Node, SiteExt as _, append, cluster, connect, heartbeat};
 
 #[tokio::test]
 async fn everybody_hears_everybody() {
-    let mut nodes = cluster(&Pki::new(), 3).await;
+    let mut nodes = cluster(&Site::new(), 3).await;
     for from in 1..=3u64 {
         let others = (1..=3).filter(|&to| to != from);
         let mut messages: Vec<_> =
@@ -39,7 +40,7 @@ async fn everybody_hears_everybody() {
 
 #[tokio::test]
 async fn groups_are_kept_apart_and_order_is_kept() {
-    let mut nodes = cluster(&Pki::new(), 2).await;
+    let mut nodes = cluster(&Site::new(), 2).await;
     for n in 0..100 {
         nodes[0].transport.send(GroupId(n % 3), &mut vec![heartbeat(1, 2, n)]);
     }
@@ -60,10 +61,10 @@ async fn groups_are_kept_apart_and_order_is_kept() {
 #[tokio::test]
 async fn large_appends_and_heartbeats_all_arrive_in_order() {
     const APPENDS: u64 = 120;
-    let pki = Pki::new();
+    let site = Site::new();
     let mut nodes: Vec<Node> = (1..=2)
         .map(|id| {
-            let mut config = pki.config(id);
+            let mut config = site.config(id);
             config.limits.append_queue_bytes = 256 << 20;
             Node::start(config)
         })
@@ -95,11 +96,11 @@ async fn large_appends_and_heartbeats_all_arrive_in_order() {
 #[tokio::test]
 async fn what_does_not_fit_into_the_queue_is_dropped_and_counted() {
     const SENT: usize = 200;
-    let pki = Pki::new();
-    let mut config = pki.config(1);
+    let site = Site::new();
+    let mut config = site.config(1);
     config.limits.append_queue_bytes = 1 << 20;
     // A receiver that does not look into its inbox: QUIC's windows fill, then the queue.
-    let mut nodes = [Node::start(config), Node::with_inbox(pki.config(2), 2)];
+    let mut nodes = [Node::start(config), Node::with_inbox(site.config(2), 2)];
     connect(&mut nodes).await;
     let [one, two] = &mut nodes;
     for n in 1..=SENT {
@@ -123,10 +124,10 @@ async fn what_does_not_fit_into_the_queue_is_dropped_and_counted() {
 /// much.
 #[tokio::test]
 async fn many_busy_groups_and_a_peer_that_does_not_read() {
-    let (pki, groups) = (Pki::new(), 20_u64);
-    let mut config = pki.config(1);
+    let (site, groups) = (Site::new(), 20_u64);
+    let mut config = site.config(1);
     config.limits.append_queue_bytes = 1 << 20;
-    let mut nodes = [Node::start(config), Node::with_inbox(pki.config(2), 2)];
+    let mut nodes = [Node::start(config), Node::with_inbox(site.config(2), 2)];
     connect(&mut nodes).await;
     let [one, two] = &mut nodes;
     for n in 1..=6 {
@@ -147,8 +148,8 @@ async fn many_busy_groups_and_a_peer_that_does_not_read() {
 
 #[tokio::test]
 async fn messages_to_nobody_are_dropped_and_counted() {
-    let pki = Pki::new();
-    let mut node = Node::start(pki.config(2));
+    let site = Site::new();
+    let mut node = Node::start(site.config(2));
     node.send(heartbeat(2, 1, 1));
     node.send(heartbeat(2, 9, 1));
     assert_eq!(node.stats().dropped_unconnected, 2);
@@ -156,10 +157,10 @@ async fn messages_to_nobody_are_dropped_and_counted() {
 
 #[tokio::test]
 async fn a_frame_over_the_limit_is_not_sent() {
-    let pki = Pki::new();
-    let mut config = pki.config(1);
+    let site = Site::new();
+    let mut config = site.config(1);
     config.limits.max_append_frame = 1000;
-    let mut nodes = [Node::start(config), Node::start(pki.config(2))];
+    let mut nodes = [Node::start(config), Node::start(site.config(2))];
     connect(&mut nodes).await;
     nodes[0].send(append(1, 2, 1, 2000));
     nodes[0].send(append(1, 2, 2, 500));
@@ -171,8 +172,8 @@ async fn a_frame_over_the_limit_is_not_sent() {
 #[tokio::test]
 async fn a_restarted_node_is_found_again() {
     for restarted in [1usize, 2] {
-        let pki = Pki::new();
-        let mut nodes = cluster(&pki, 2).await;
+        let site = Site::new();
+        let mut nodes = cluster(&site, 2).await;
         let addresses = [nodes[0].address, nodes[1].address];
         let mut survivor = nodes.remove(2 - restarted);
         let mut gone = nodes.remove(0);
@@ -183,7 +184,7 @@ async fn a_restarted_node_is_found_again() {
         survivor.link_reset(gone_id).await;
         assert_eq!((survivor.stats().peers_connected, survivor.stats().disconnects), (0, 1));
 
-        let mut config = pki.config(restarted as u64);
+        let mut config = site.config(restarted as u64);
         config.listen = addresses[restarted - 1];
         config.peers.insert(survivor.id, survivor.address.to_string());
         let mut back = Node::restart(&config).await;
@@ -203,16 +204,15 @@ async fn a_restarted_node_is_found_again() {
 #[test]
 fn a_node_that_died_is_missed_at_once_when_it_is_back() {
     let runtime = || tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
-    let pki = Pki::new();
-    let dir = tempfile::tempdir().unwrap();
+    let site = Site::new();
     let patient = |id| {
-        let mut config = pki.config(id);
+        let mut config = site.config(id);
         config.limits.idle_timeout = Duration::from_hours(1);
         config.limits.keep_alive = Duration::from_millis(200);
         config
     };
     let mut config = patient(2);
-    config.data_dir = Some(dir.path().to_owned());
+    config.data_dir = Some(site.dir().to_owned());
     config.peers.insert(NodeId(1), "127.0.0.1:1".to_owned());
 
     let (surviving, dying) = (runtime(), runtime());
@@ -237,12 +237,7 @@ fn a_node_that_died_is_missed_at_once_when_it_is_back() {
         let mut back = Node::restart(&config).await;
         one.link_reset(NodeId(2)).await;
         back.link_reset(NodeId(1)).await;
-        soon("connected anew", async {
-            while one.stats().connects < 2 {
-                tokio::time::sleep(Duration::from_millis(5)).await;
-            }
-        })
-        .await;
+        eventually("it is connected anew", async || one.stats().connects >= 2).await;
         one.link_reset(NodeId(2)).await;
         one.send(heartbeat(1, 2, 7));
         assert_eq!(back.messages(1).await, [heartbeat(1, 2, 7)]);
@@ -251,7 +246,7 @@ fn a_node_that_died_is_missed_at_once_when_it_is_back() {
 
 #[tokio::test]
 async fn a_removed_peer_is_disconnected_and_can_be_added_again() {
-    let mut nodes = cluster(&Pki::new(), 2).await;
+    let mut nodes = cluster(&Site::new(), 2).await;
     let address = nodes[1].address.to_string();
     nodes[0].transport.set_peers(&[].into());
     nodes[1].link_reset(NodeId(1)).await;
@@ -265,13 +260,13 @@ async fn a_removed_peer_is_disconnected_and_can_be_added_again() {
 
 #[tokio::test]
 async fn certificates_are_replaced_without_a_disconnect() {
-    let pki = Pki::new();
-    let mut nodes = cluster(&pki, 2).await;
+    let site = Site::new();
+    let mut nodes = cluster(&site, 2).await;
     for id in 1..=2u64 {
-        let fresh = pki.identity(&pki.node("test", id));
+        let fresh = site.node_tls(NodeId(id));
         nodes[id as usize - 1].transport.certificates().replace(&fresh).unwrap();
     }
-    let foreign = pki.identity(&pki.node("test", 3));
+    let foreign = site.node_tls(NodeId(3));
     assert!(nodes[0].transport.certificates().replace(&foreign).is_err());
     nodes[0].send(heartbeat(1, 2, 1));
     assert_eq!(nodes[1].messages(1).await, [heartbeat(1, 2, 1)]);
@@ -280,34 +275,34 @@ async fn certificates_are_replaced_without_a_disconnect() {
 
 #[tokio::test]
 async fn an_endpoint_that_cannot_start_says_why() {
-    let pki = Pki::new();
+    let site = Site::new();
     let bind = |config| QuicTransport::bind(config, mpsc::channel(1).0, mpsc::channel(1).0).map(drop);
-    let first = Node::start(pki.config(1));
+    let first = Node::start(site.config(1));
 
-    let mut config = pki.config(2);
+    let mut config = site.config(2);
     config.listen = first.address;
     let error = bind(config).unwrap_err();
     assert!(matches!(error, NetError::AddressInUse(address) if address == first.address), "{error}");
 
-    let mut config = pki.config(2);
+    let mut config = site.config(2);
     config.node = NodeId(3);
     assert!(matches!(bind(config), Err(NetError::Tls(TlsError::NotOurs { .. }))));
-    let mut config = pki.config(2);
+    let mut config = site.config(2);
     config.cluster = "other".to_owned();
     assert!(matches!(bind(config), Err(NetError::Tls(TlsError::NotOurs { .. }))));
 
-    let mut config = pki.config(2);
+    let mut config = site.config(2);
     config.limits.max_udp_payload = 6551;
     assert!(matches!(bind(config), Err(NetError::Setting { key: "max_udp_payload", .. })));
 
-    let mut config = pki.config(2);
+    let mut config = site.config(2);
     config.data_dir = Some("/proc/no/such/directory".into());
     assert!(matches!(bind(config), Err(NetError::Keys(_))));
 }
 
 #[test]
 fn without_a_runtime_nothing_starts() {
-    let pki = Pki::new();
-    let result = QuicTransport::bind(pki.config(1), mpsc::channel(1).0, mpsc::channel(1).0);
+    let site = Site::new();
+    let result = QuicTransport::bind(site.config(1), mpsc::channel(1).0, mpsc::channel(1).0);
     assert!(matches!(result, Err(NetError::NoRuntime)));
 }

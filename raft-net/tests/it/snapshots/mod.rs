@@ -1,5 +1,7 @@
 //! Snapshots between nodes: whole, broken off and resumed, refused; and what a hostile sender can do.
 
+mod full;
+
 use std::collections::BTreeMap;
 use std::io;
 use std::sync::{Arc, Mutex};
@@ -12,10 +14,10 @@ use raft_net::snapshot::{
     SnapshotSink, SnapshotSource, encode_snapshot_header,
 };
 use raft_net::{ALPN_NODE, FrameSink, Incarnation, Limits, OwnIncarnation, Reject, Transport};
+use testkit::{CLUSTER, Site, eventually, soon};
 use tokio::sync::{mpsc, oneshot};
 
-use crate::relay::Relay;
-use crate::support::{CLUSTER, Node, Pki, cluster, connect, heartbeat, soon};
+use crate::support::{Node, SiteExt as _, cluster, connect, heartbeat};
 
 fn header(id: u64, size: usize) -> SnapshotHeader {
     let membership = Membership::of_voters([1, 2].map(NodeId));
@@ -24,7 +26,11 @@ fn header(id: u64, size: usize) -> SnapshotHeader {
 }
 
 fn bytes(size: usize) -> Arc<Vec<u8>> {
-    Arc::new((0..size as u32).map(|n| (n.wrapping_mul(2_654_435_761) >> 24) as u8).collect())
+    // Its length is a prime, so that a chunk at a wrong offset differs.
+    let pattern: Vec<u8> = (0..65_521_u32).map(|n| (n.wrapping_mul(2_654_435_761) >> 24) as u8).collect();
+    let mut bytes = pattern.repeat(size.div_ceil(pattern.len()));
+    bytes.truncate(size);
+    Arc::new(bytes)
 }
 
 /// Bytes to be sent. With a `pause`, reading waits for the test when it gets to that offset.
@@ -68,6 +74,13 @@ struct Receiver {
     done: Arc<Mutex<Vec<(NodeId, SnapshotHeader)>>>,
     offsets: Arc<Mutex<Vec<u64>>>,
     data_dirs: Arc<Mutex<Vec<u128>>>,
+}
+
+impl Receiver {
+    /// How many bytes of this snapshot have arrived.
+    fn arrived(&self, id: u64) -> usize {
+        self.parts.lock().unwrap().get(&id).map_or(0, Vec::len)
+    }
 }
 
 struct Sink {
@@ -134,9 +147,9 @@ async fn outcome(sent: Sent) -> Result<(), SendError> {
 
 /// Connected nodes 1 to `n`, whose limits are changed by `limit`.
 async fn limited(n: u64, limit: impl Fn(u64, &mut Limits)) -> Vec<Node> {
-    let pki = Pki::new();
+    let site = Site::new();
     let start = |id| {
-        let mut config = pki.config(id);
+        let mut config = site.config(id);
         limit(id, &mut config.limits);
         Node::start(config)
     };
@@ -157,7 +170,7 @@ fn plain(bytes: &Arc<Vec<u8>>) -> Source {
 
 #[tokio::test]
 async fn a_snapshot_arrives_whole_while_messages_go_ahead() {
-    let mut nodes = cluster(&Pki::new(), 2).await;
+    let mut nodes = cluster(&Site::new(), 2).await;
     let receiver = Receiver::default();
     let data = bytes(20 << 20);
     let (early, _) = send(&mut nodes[0].transport, 2, header(1, 5), plain(&data));
@@ -181,37 +194,11 @@ async fn a_snapshot_arrives_whole_while_messages_go_ahead() {
     assert!(matches!(outcome(sent).await, Err(SendError::Lost(_))));
 }
 
-/// The window grows by an eighth at a time, which here takes twice the time of a stall.
-#[tokio::test]
-async fn a_narrow_link_is_no_stall_and_is_sent_a_whole_window() {
-    let pki = Pki::new();
-    let [mut one, mut two] = [1, 2].map(|id| {
-        let mut config = pki.config(id);
-        config.limits.snapshot_stall = Duration::from_secs(2);
-        Node::start(config)
-    });
-    let _relay = Relay::between(&mut one, &mut two, Duration::ZERO, Duration::from_micros(4)).await;
-    let receiver = Receiver::default();
-    two.transport.receive_snapshots(Arc::new(receiver.clone()));
-    let data = bytes(10 << 20);
-    let (sent, progress) = send(&mut one.transport, 2, header(1, data.len()), plain(&data));
-    let passes_the_window = async {
-        while progress.get().0 < (8 << 20) + (512 << 10) {
-            tokio::time::sleep(Duration::from_millis(10)).await;
-        }
-    };
-    tokio::select! {
-        ended = sent => panic!("{ended:?}"),
-        () = soon("more than a window is written", passes_the_window) => {}
-    }
-    assert!(receiver.parts.lock().unwrap()[&1].len() < 4 << 20, "it has waited for the receiver");
-}
-
 #[tokio::test]
 async fn a_snapshot_comes_with_the_data_directory_of_its_sender() {
-    let (pki, receiver) = (Pki::new(), Receiver::default());
+    let (site, receiver) = (Site::new(), Receiver::default());
     let mut nodes = [1, 2].map(|id| {
-        let mut config = pki.config(id);
+        let mut config = site.config(id);
         let own = move || Incarnation { data_dir: u128::from(id) * 11, belongs_to: Vec::new() };
         config.incarnation = OwnIncarnation(Arc::new(own));
         let mut node = Node::start(config);
@@ -227,7 +214,7 @@ async fn a_snapshot_comes_with_the_data_directory_of_its_sender() {
 
 #[tokio::test]
 async fn a_refusal_comes_with_its_reason() {
-    let mut nodes = cluster(&Pki::new(), 2).await;
+    let mut nodes = cluster(&Site::new(), 2).await;
     nodes[1].transport.receive_snapshots(Arc::new(Receiver::default()));
     let data = bytes(3 << 20);
     for (id, reason) in [(13, r"thirteen is not wanted\u{1b}[2J"), (14, "the disk is full")] {
@@ -245,38 +232,29 @@ async fn a_refusal_comes_with_its_reason() {
 
 #[tokio::test]
 async fn a_transfer_that_broke_off_goes_on_where_it_was() {
-    let pki = Pki::new();
-    let mut nodes = cluster(&pki, 2).await;
+    let site = Site::new();
+    let mut nodes = cluster(&site, 2).await;
     let receiver = Receiver::default();
     nodes[1].transport.receive_snapshots(Arc::new(receiver.clone()));
     let data = bytes(4 << 20);
     let (resume, pause) = std::sync::mpsc::channel();
     let source = Source { pause: Some((2 << 20, pause)), ..plain(&data) };
     let (sent, _) = send(&mut nodes[0].transport, 2, header(1, data.len()), source);
-    soon("half of it arrives", async {
-        while receiver.parts.lock().unwrap().get(&1).is_none_or(|part| part.len() < 1 << 20) {
-            tokio::time::sleep(Duration::from_millis(5)).await;
-        }
-    })
-    .await;
+    eventually("half of it arrives", async || receiver.arrived(1) >= 1 << 20).await;
     // The receiver goes down.
     nodes.pop();
     drop(resume);
     assert!(matches!(outcome(sent).await, Err(SendError::Lost(_))));
     let here = receiver.parts.lock().unwrap()[&1].len() as u64;
     assert!((1 << 20..data.len() as u64).contains(&here));
-    nodes.push(Node::start(pki.config(2)));
+    nodes.push(Node::start(site.config(2)));
     nodes[1].transport.receive_snapshots(Arc::new(receiver.clone()));
     let peers: BTreeMap<_, _> = nodes.iter().map(|node| (node.id, node.address.to_string())).collect();
     nodes.iter_mut().for_each(|node| node.transport.set_peers(&peers));
     nodes[1].link_reset(NodeId(1)).await;
     // Until the old connection has been lost, and there is a new one.
-    soon("they connect again", async {
-        while nodes[0].stats().peers_connected == 0 || nodes[0].stats().connects < 2 {
-            tokio::time::sleep(Duration::from_millis(1)).await;
-        }
-    })
-    .await;
+    eventually("they connect again", async || nodes[0].stats().peers_connected > 0 && nodes[0].stats().connects >= 2)
+        .await;
     let (sent, _) = send(&mut nodes[0].transport, 2, header(1, data.len()), plain(&data));
     outcome(sent).await.unwrap();
     let offsets = receiver.offsets.lock().unwrap().clone();
@@ -287,7 +265,7 @@ async fn a_transfer_that_broke_off_goes_on_where_it_was() {
 /// The size of such a snapshot is not known yet: it ends where its source does, and nowhere else.
 #[tokio::test]
 async fn a_snapshot_that_is_still_being_made_arrives_to_its_end() {
-    let mut nodes = cluster(&Pki::new(), 2).await;
+    let mut nodes = cluster(&Site::new(), 2).await;
     let receiver = Receiver::default();
     nodes[1].transport.receive_snapshots(Arc::new(receiver.clone()));
     let data = bytes((2 << 20) + 7);
@@ -311,7 +289,7 @@ async fn a_snapshot_that_is_still_being_made_arrives_to_its_end() {
 
 #[tokio::test]
 async fn only_so_many_at_a_time() {
-    let mut nodes = cluster(&Pki::new(), 2).await;
+    let mut nodes = cluster(&Site::new(), 2).await;
     let receiver = Receiver::default();
     nodes[1].transport.receive_snapshots(Arc::new(receiver.clone()));
     let data = bytes(1 << 20);
@@ -322,12 +300,7 @@ async fn only_so_many_at_a_time() {
         let (sent, progress) = send(&mut nodes[0].transport, 2, header(id, data.len()), source);
         paused.push((resume, sent, progress));
     }
-    soon("two are accepted", async {
-        while receiver.offsets.lock().unwrap().len() < 2 {
-            tokio::time::sleep(Duration::from_millis(5)).await;
-        }
-    })
-    .await;
+    eventually("two are accepted", async || receiver.offsets.lock().unwrap().len() >= 2).await;
     tokio::time::sleep(Duration::from_millis(100)).await;
     assert_eq!(receiver.offsets.lock().unwrap().len(), 2, "the third one waits");
     for (resume, sent, progress) in paused {
@@ -349,13 +322,7 @@ async fn a_slow_one_holds_up_no_others() {
     let receiver = Receiver::default();
     nodes.iter_mut().for_each(|node| node.transport.receive_snapshots(Arc::new(receiver.clone())));
     let (mut slow, _) = send(&mut nodes[0].transport, 3, header(1, data.len()), plain(&data));
-    let arrived = || receiver.parts.lock().unwrap().get(&1).map_or(0, Vec::len);
-    soon("it is under way", async {
-        while arrived() < 1 << 20 {
-            tokio::time::sleep(Duration::from_millis(5)).await;
-        }
-    })
-    .await;
+    eventually("it is under way", async || receiver.arrived(1) >= 1 << 20).await;
     for (from, to) in [(0, 2), (1, 3)] {
         let (sent, _) = send(&mut nodes[from].transport, to, header(2 + to, 1 << 10), plain(&data));
         outcome(sent).await.unwrap();
@@ -375,23 +342,14 @@ async fn one_that_waits_for_whoever_makes_it_holds_up_no_others() {
     let source = Source { pause: Some((0, pause)), ..plain(&data) };
     let growing = SnapshotHeader { is_growing: true, ..header(1, 0) };
     let (mut slow, _) = send(&mut nodes[0].transport, 2, growing, source);
-    soon("it is under way", async {
-        while receiver.offsets.lock().unwrap().is_empty() {
-            tokio::time::sleep(Duration::from_millis(5)).await;
-        }
-    })
-    .await;
+    eventually("it is under way", async || !receiver.offsets.lock().unwrap().is_empty()).await;
     // The receiver refuses others until the first transfer has given up its place.
-    soon("another one gets through", async {
-        loop {
-            let (sent, _) = send(&mut nodes[0].transport, 2, header(2, data.len()), plain(&data));
-            match outcome(sent).await {
-                Err(SendError::Refused(_)) => {}
-                other => return other.unwrap(),
-            }
-        }
-    })
-    .await;
+    let another = async || match outcome(send(&mut nodes[0].transport, 2, header(2, data.len()), plain(&data)).0).await
+    {
+        Err(SendError::Refused(_)) => None,
+        other => Some(other),
+    };
+    eventually("another one gets through", another).await.unwrap();
     assert!(slow.try_recv().is_err(), "the first one still waits");
     drop(resume);
     outcome(slow).await.unwrap();
@@ -408,32 +366,9 @@ async fn a_turn_may_last_for_ever() {
     outcome(sent).await.unwrap();
 }
 
-/// In large pieces, nothing would come for longer than the receiver waits, and each attempt would end after one piece.
-#[tokio::test]
-async fn a_low_rate_is_kept_in_small_pieces() {
-    let data = bytes(100_000);
-    let stall = Duration::from_millis(500);
-    let limit = |_, limits: &mut Limits| (limits.snapshot_bytes_per_second, limits.snapshot_stall) = (50_000, stall);
-    let mut nodes = limited(2, limit).await;
-    let receiver = Receiver::default();
-    nodes[1].transport.receive_snapshots(Arc::new(receiver.clone()));
-    let (sent, _) = send(&mut nodes[0].transport, 2, header(1, data.len()), plain(&data));
-    outcome(sent).await.unwrap();
-    assert!(receiver.parts.lock().unwrap()[&1] == *data);
-    // The time that it waits for its source is not made up for by sending faster.
-    let (resume, pause) = std::sync::mpsc::channel();
-    let growing = SnapshotHeader { is_growing: true, ..header(2, 0) };
-    let (sent, _) = send(&mut nodes[0].transport, 2, growing, Source { pause: Some((0, pause)), ..plain(&data) });
-    tokio::time::sleep(Duration::from_secs(2)).await;
-    let begun = std::time::Instant::now();
-    drop(resume);
-    outcome(sent).await.unwrap();
-    assert!(begun.elapsed() > Duration::from_secs(1), "100 kB at 50 kB a second: {:?}", begun.elapsed());
-}
-
 #[tokio::test]
 async fn chunks_are_spread_over_the_time_that_their_source_asks_for() {
-    let mut nodes = cluster(&Pki::new(), 2).await;
+    let mut nodes = cluster(&Site::new(), 2).await;
     let receiver = Receiver::default();
     nodes[1].transport.receive_snapshots(Arc::new(receiver.clone()));
     // Four whole chunks, and one that is too small to be spread.
@@ -463,19 +398,14 @@ async fn the_source_is_told_the_present_round_trip_with_each_chunk() {
 /// A sync of a larger chunk would hold up the log's for longer.
 #[tokio::test]
 async fn the_receiver_does_not_wait_for_more_than_one_chunk_of_the_sender() {
-    let mut nodes = cluster(&Pki::new(), 2).await;
+    let mut nodes = cluster(&Site::new(), 2).await;
     let receiver = Receiver::default();
     nodes[1].transport.receive_snapshots(Arc::new(receiver.clone()));
     let data = bytes(8 * SNAPSHOT_CHUNK);
     let (resume, pause) = std::sync::mpsc::channel();
     let source = Source { pause: Some((2 * SNAPSHOT_CHUNK as u64, pause)), ..plain(&data) };
     let (sent, _) = send(&mut nodes[0].transport, 2, header(1, data.len()), source);
-    let written = async {
-        while receiver.parts.lock().unwrap().get(&1).is_none_or(Vec::is_empty) {
-            tokio::time::sleep(Duration::from_millis(5)).await;
-        }
-    };
-    soon("a chunk is written", written).await;
+    eventually("a chunk is written", async || receiver.arrived(1) > 0).await;
     drop(resume);
     outcome(sent).await.unwrap();
     assert!(receiver.parts.lock().unwrap()[&1] == *data);
@@ -483,15 +413,15 @@ async fn the_receiver_does_not_wait_for_more_than_one_chunk_of_the_sender() {
 
 /// Starts node 2, and sends it `bytes` on a stream for snapshots, as node 1.
 async fn offer(bytes: &[u8]) -> (Node, Receiver, quinn::Connection) {
-    let pki = Pki::new();
-    let mut config = pki.config(2);
+    let site = Site::new();
+    let mut config = site.config(2);
     config.limits.snapshot_stall = Duration::from_millis(300);
     config.peers.insert(NodeId(1), "127.0.0.1:1".to_owned());
     let mut victim = Node::start(config);
     let receiver = Receiver::default();
     victim.transport.receive_snapshots(Arc::new(receiver.clone()));
-    let own = pki.node(CLUSTER, 1);
-    let connection = pki.dial(Some(&own), ALPN_NODE, victim.address, 2).await.unwrap();
+    let own = site.node(CLUSTER, 1);
+    let connection = site.dial(Some(&own), ALPN_NODE, victim.address, 2).await.unwrap();
     // Snapshots are taken only from a node that has sent its preface.
     let preface = raft_net::Preface {
         channel: raft_net::Channel::Control,
@@ -571,12 +501,7 @@ async fn in_memory_it_is_the_same() {
     let (resume, pause) = std::sync::mpsc::channel();
     let source = Source { pause: Some((512 << 10, pause)), ..plain(&data) };
     let (sent, _) = send(&mut one, 2, header(1, data.len()), source);
-    soon("half of it arrives", async {
-        while receiver.parts.lock().unwrap().get(&1).is_none_or(|part| part.len() < 512 << 10) {
-            tokio::time::sleep(Duration::from_millis(5)).await;
-        }
-    })
-    .await;
+    eventually("half of it arrives", async || receiver.arrived(1) >= 512 << 10).await;
     network.cut(NodeId(1), NodeId(2));
     drop(resume);
     assert!(matches!(outcome(sent).await, Err(SendError::Lost(_))));
