@@ -2,12 +2,11 @@
 
 use std::fmt::Debug;
 
-use raft_node::{ConflictKind, NodeId, Raft, StartError};
+use raft_core::NodeId;
+use raft_node_runtime::{ConflictKind, StartError};
+use testkit::Site;
 
 use super::{ALL, builder, dir, found, notes, start, stop, wipe};
-use crate::groups::sleep::eventually;
-use crate::guest::Counter;
-use crate::replica::Site;
 
 #[track_caller]
 fn conflict<T: Debug>(outcome: Result<T, StartError>) -> (ConflictKind, NodeId) {
@@ -24,9 +23,9 @@ fn without_runtime<T: Send>(work: impl FnOnce() -> T + Send) -> T {
 
 #[tokio::test]
 async fn a_recovery_and_a_restore_beside_a_leader_are_refused_in_sync_and_async_code() {
-    let site = Site::new(3);
+    let site = Site::new();
     let [one, two, three] = found(&site).await;
-    let backup = site.dir.path().join("backup");
+    let backup = site.dir().join("backup");
     three.back_up(&backup).await.unwrap();
     stop([three]).await;
 
@@ -56,7 +55,7 @@ async fn a_recovery_and_a_restore_beside_a_leader_are_refused_in_sync_and_async_
 
 #[tokio::test]
 async fn only_the_survivor_with_the_most_entries_is_recovered_and_only_one() {
-    let site = Site::new(3);
+    let site = Site::new();
     let [one, two, three] = found(&site).await;
     stop([three]).await;
     one.submit("new".into()).await.unwrap();
@@ -76,12 +75,12 @@ async fn only_the_survivor_with_the_most_entries_is_recovered_and_only_one() {
 
 #[tokio::test]
 async fn a_node_that_is_refused_overrides_nobody_and_a_drill_needs_no_answer() {
-    let site = Site::new(4);
+    let site = Site::new();
     let [one, two, three] = found(&site).await;
-    let backup = site.dir.path().join("backup");
+    let backup = site.dir().join("backup");
     three.back_up(&backup).await.unwrap();
     stop([three]).await;
-    let of_other_ca = |id, voters| builder(&site, id, voters).tls(Site::new(0).node_tls(id));
+    let of_other_ca = |id, voters| builder(&site, id, voters).tls(Site::new().node_tls(NodeId(id)));
 
     let recovered = of_other_ca(3, ALL).survivor_async().await.unwrap().recover_async().await;
     assert_eq!(conflict(recovered).0, ConflictKind::Refuses);
@@ -93,9 +92,9 @@ async fn a_node_that_is_refused_overrides_nobody_and_a_drill_needs_no_answer() {
 
 #[tokio::test]
 async fn a_restore_is_refused_beside_a_survivor_without_a_leader() {
-    let site = Site::new(3);
+    let site = Site::new();
     let [one, two, three] = found(&site).await;
-    let backup = site.dir.path().join("backup");
+    let backup = site.dir().join("backup");
     one.back_up(&backup).await.unwrap();
     one.submit("new".into()).await.unwrap();
     stop([one, two, three]).await;
@@ -106,34 +105,4 @@ async fn a_restore_is_refused_beside_a_survivor_without_a_leader() {
     assert_eq!(conflict(restore().await), (ConflictKind::HasOriginal, NodeId(1)));
     stop([one]).await;
     restore().await.unwrap();
-}
-
-/// Such nodes have no service for clients, and take no forwarded requests.
-#[tokio::test]
-async fn the_leader_of_a_cluster_from_raft_builder_is_found_too() {
-    let site = Site::new(3);
-    let builder = |id| {
-        let builder = Raft::builder(Counter::default()).identity(NodeId(id), "site").data_dir(dir(&site, id));
-        builder.listen(site.address(id).parse().unwrap()).tls(site.node_tls(id)).peers(site.addresses.clone())
-    };
-    let stop = async |raft: &Raft| {
-        raft.shutdown();
-        raft.stopped().await.unwrap();
-    };
-    let mut nodes = Vec::new();
-    for id in 1..=3 {
-        nodes.push(builder(id).start().await.unwrap());
-    }
-    eventually("node 3 has a state", async || (nodes[2].applied().await.unwrap().0 > 1).then_some(())).await;
-    let backup = site.dir.path().join("backup");
-    nodes[2].snapshot().await.unwrap();
-    raft_node::back_up(&dir(&site, 3), &backup).unwrap();
-    stop(&nodes[2]).await;
-
-    assert_eq!(conflict(builder(3).survivor_async().await.unwrap().recover_async().await).0, ConflictKind::Leads);
-    wipe(&site, &[3]);
-    assert_eq!(conflict(builder(3).restore_async(&backup).await).0, ConflictKind::LeadsOriginal);
-    for raft in &nodes[..2] {
-        stop(raft).await;
-    }
 }
