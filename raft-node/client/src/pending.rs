@@ -95,12 +95,12 @@ impl Pending {
 mod tests {
     use std::time::Duration;
 
+    use testkit::soon;
     use tokio::time::timeout;
 
     use super::*;
 
     const MOMENT: Duration = Duration::from_millis(20);
-    const PATIENCE: Duration = Duration::from_secs(30);
 
     #[tokio::test]
     async fn there_is_no_timer_before_the_reminder() {
@@ -110,7 +110,7 @@ mod tests {
         // The second time there is no further reminder to wait for.
         for _ in 0..2 {
             let deadline = Instant::now() + MOMENT;
-            assert_eq!(timeout(PATIENCE, pending.until(deadline, true)).await, Ok(None));
+            assert_eq!(soon("the deadline", pending.until(deadline, true)).await, None);
             assert!(Instant::now() >= deadline);
         }
     }

@@ -405,8 +405,7 @@ impl Search {
 #[cfg(test)]
 pub(crate) mod tests {
     use raft_core::GroupId;
-    use raft_net::TlsIdentity;
-    use raft_net::pki::{CertificateAuthority, DEFAULT_VALIDITY};
+    use testkit::Site;
 
     use super::*;
     use crate::ClientConfig;
@@ -416,9 +415,7 @@ pub(crate) mod tests {
 
     /// A client of a node that does not exist.
     pub(crate) fn client(attempt_timeout: Duration) -> Client {
-        let ca = CertificateAuthority::generate(DEFAULT_VALIDITY).unwrap();
-        let own = ca.issue_client("test", "client", DEFAULT_VALIDITY).unwrap();
-        let tls = TlsIdentity::from_pem(&ca.credentials().cert_pem, &own.cert_pem, &own.key_pem).unwrap();
+        let tls = Site::new().client_tls("client");
         let config = ClientConfig::new([(NODE, "127.0.0.1:1".to_owned())].into(), tls);
         Client::new(ClientConfig { attempt_timeout, ..config }).unwrap()
     }

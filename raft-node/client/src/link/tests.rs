@@ -1,17 +1,15 @@
 //! Tests of the time limits of requests on a link to a node that answers nothing.
 
 use raft_core::NodeId;
-use raft_net::pki::CertificateAuthority;
+use testkit::{Site, TIMEOUT, eventually, soon};
 use tokio::runtime::{Builder, Runtime};
 
 use super::*;
 use crate::nodes::Nodes;
-use crate::nodes::tests::{identity, listening};
+use crate::nodes::tests::listening;
 
 const DAY: Duration = Duration::from_hours(24);
 const NODE: NodeId = NodeId(1);
-/// How long a test waits for what should take a second at most.
-const PATIENCE: Duration = Duration::from_secs(30);
 
 fn runtime() -> Runtime {
     Builder::new_current_thread().enable_all().build().unwrap()
@@ -19,11 +17,10 @@ fn runtime() -> Runtime {
 
 /// A link whose watchdog makes a turn in that time and does not give up. It stands while the second value is kept.
 async fn link(turn: Duration) -> (Arc<Link>, impl Sized) {
-    let ca = CertificateAuthority::generate(DAY).unwrap();
-    let (transport, ends) = listening(&ca);
-    let client = identity(&ca, &ca.issue_client("test", "client", DAY).unwrap());
+    let site = Site::new();
+    let (transport, ends) = listening(&site);
     let address = transport.local_addr().unwrap().to_string();
-    let nodes = Nodes::new([(NODE, address)].into(), &client, PATIENCE, turn * SILENT_TURNS).unwrap();
+    let nodes = Nodes::new([(NODE, address)].into(), &site.client_tls("client"), TIMEOUT, turn * SILENT_TURNS).unwrap();
     let link = nodes.link(NODE).await.unwrap();
     let seems_alive = link.clone();
     tokio::spawn(async move {
@@ -33,16 +30,14 @@ async fn link(turn: Duration) -> (Arc<Link>, impl Sized) {
         }
     });
     // The first turn comes at once.
-    while !link.lock().dozes {
-        tokio::time::sleep(Duration::from_millis(1)).await;
-    }
+    eventually("the watchdog is idle", async || link.lock().dozes).await;
     (link, (nodes, transport, ends))
 }
 
 /// The outcome of a request with this time limit.
 async fn ask(link: &Link, limit: Duration) -> Option<Outcome> {
     let mut call = link.call(&Request::Status { group: GroupId::FIRST }).unwrap();
-    tokio::time::timeout(PATIENCE, call.outcome(Span::from_now(limit))).await.expect("its time limit was ignored")
+    soon("the request times out", call.outcome(Span::from_now(limit))).await
 }
 
 #[tokio::test]

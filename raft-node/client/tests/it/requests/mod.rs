@@ -1,0 +1,5 @@
+//! What becomes of a request.
+
+mod escaping;
+mod outcomes;
+mod timeouts;

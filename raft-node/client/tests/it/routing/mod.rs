@@ -1,0 +1,4 @@
+//! Which node gets a request.
+
+mod leader;
+pub(crate) mod read_from;
