@@ -1,4 +1,7 @@
 //! The quick tests of the program: one with real processes for each wiring, and those that start no node.
 
+mod cli;
+mod docs;
 mod fuzz;
+mod store;
 mod wiring;

@@ -1,28 +1,18 @@
 //! The job queue of docs/tutorial.md, with three nodes and a worker as processes.
 
-#[path = "../../examples/queue.rs"]
+#[path = "../../../examples/queue.rs"]
 #[expect(dead_code, reason = "its `main` is not that of the tests")]
 mod queue;
 
+use std::env;
 use std::fs::File;
 use std::io::{PipeWriter, Write as _};
-use std::path::Path;
-use std::time::{Duration, Instant};
-use std::{env, thread};
 
+use testkit::{eventually_blocking, program_path};
 use xtask_cluster::{Cluster, free_addresses, leashed};
 
-const PAGE: &str = include_str!("../../../docs/tutorial.md");
-const PROGRAM: &str = include_str!("../../examples/queue.rs");
 /// Makes this test program a process of the queue, with these arguments.
 const ARGUMENTS: &str = "RAFT_TEST_QUEUE";
-
-#[test]
-fn the_page_shows_the_whole_program() {
-    let blocks = PAGE.split("```rust\n").skip(1).map(|rest| rest.split("```").next().unwrap());
-    let (_title, code) = PROGRAM.split_once("\n\n").unwrap();
-    assert_eq!(blocks.collect::<Vec<_>>().join("\n"), code);
-}
 
 /// The worker's place among the processes of the cluster.
 const WORKER: u64 = 9;
@@ -47,17 +37,8 @@ fn printed(cluster: &Cluster, id: u64) -> Vec<String> {
 }
 
 fn wait_for<T>(cluster: &Cluster, found: impl Fn() -> Option<T>) -> T {
-    let begin = Instant::now();
-    loop {
-        if let Some(found) = found() {
-            return found;
-        }
-        if begin.elapsed() > Duration::from_mins(2) {
-            let complaint = std::fs::read_to_string(cluster.file(WORKER, "log"));
-            panic!("the worker said: {:?}, {complaint:?}\n{}", printed(cluster, WORKER), cluster.logs());
-        }
-        thread::sleep(Duration::from_millis(2));
-    }
+    let said = || (printed(cluster, WORKER), std::fs::read_to_string(cluster.file(WORKER, "log")), cluster.logs());
+    eventually_blocking("the queue makes progress", || found().ok_or_else(said))
 }
 
 /// Waits for at least `count` answers of the worker, and returns all.
@@ -72,8 +53,8 @@ fn every_job_is_applied_once_when_the_leader_is_killed() {
         let arguments: Vec<String> = arguments.split(' ').map(str::to_owned).collect();
         return tokio::runtime::Runtime::new().unwrap().block_on(queue::run(&arguments)).unwrap();
     }
-    let (dir, program) = (tempfile::tempdir().unwrap(), Path::new(env!("CARGO_BIN_EXE_raft-node")));
-    let mut cluster = Cluster::create(dir.path(), program, "jobs", free_addresses(3).unwrap()).unwrap();
+    let dir = tempfile::tempdir().unwrap();
+    let mut cluster = Cluster::create(dir.path(), &program_path(), "jobs", free_addresses(3).unwrap()).unwrap();
     let addresses: Vec<String> = cluster.addresses.values().map(ToString::to_string).collect();
     let start_node = |cluster: &mut Cluster, id| start(cluster, id, &format!("node {id} {}", addresses.join(" ")));
     for id in 1..=3 {

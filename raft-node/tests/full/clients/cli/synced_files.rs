@@ -7,9 +7,8 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use raft_core::NodeId;
+use testkit::{Cluster, Run as _, free_address, program_path};
 use xtask_cluster::leashed;
-
-use crate::cluster::{Cluster, free_port, program};
 
 /// Names that begin with `?` do not exist on every processor.
 const CALLS: &str = "trace=openat,?open,mkdirat,?mkdir,renameat2,?renameat,?rename,write,writev,pwrite64,pwritev,\
@@ -65,8 +64,7 @@ fn assert_syncs(dir: &Path, line: &str, code: i32, expected: &str) {
     let (dir, trace) = (dir.canonicalize().unwrap(), tempfile::NamedTempFile::new().unwrap());
     let mut strace = leashed("strace");
     strace.args(["--follow-forks", "--decode-fds=path", "--successful-only", "-e", CALLS, "-o"]).arg(trace.path());
-    let output = strace.arg(program().get_program()).args(line.split_whitespace()).current_dir(&dir).output().unwrap();
-    assert_eq!(output.status.code(), Some(code), "{line}: {}", String::from_utf8_lossy(&output.stderr));
+    strace.arg(program_path()).args(line.split_whitespace()).current_dir(&dir).run().assert_code(code);
 
     let mut cache = PageCache::default();
     fs::read_to_string(trace.path()).unwrap().lines().for_each(|call| cache.follow(&dir, call));
@@ -83,23 +81,18 @@ fn assert_syncs(dir: &Path, line: &str, code: i32, expected: &str) {
 }
 
 #[test]
-fn cert_syncs_its_files() {
+fn cert_init_and_man_sync_their_files() {
     let dir = tempfile::tempdir().unwrap();
     for (line, expected) in [
         ("cert ca --cluster prod --out new/ca", "new/ca/ca.cluster"),
         ("cert ca --cluster prod --out new/ca --force", "new/ca/ca.pem"),
         ("cert node --ca new/ca --id 1 --out node", "node/node-1.key"),
         ("cert client --ca new/ca --name admin --out .", "client-admin.pem"),
+        ("init --cluster prod --node 1=a:1,2=b:1 --etcd --out init/prod", "init/prod/node-2/node.toml"),
+        ("man --out man/pages", "man/pages/raft-node.1"),
     ] {
         assert_syncs(dir.path(), line, 0, expected);
     }
-}
-
-#[test]
-fn init_syncs_its_files() {
-    let dir = tempfile::tempdir().unwrap();
-    let line = "init --cluster prod --node 1=a:1,2=b:1 --etcd --out new/prod";
-    assert_syncs(dir.path(), line, 0, "new/prod/node-2/node.toml");
 }
 
 #[test]
@@ -110,15 +103,10 @@ fn new_cluster_syncs_its_request() {
 }
 
 #[test]
-fn man_syncs_its_files() {
-    assert_syncs(tempfile::tempdir().unwrap().path(), "man --out new/pages", 0, "new/pages/raft-node.1");
-}
-
-#[test]
 fn dev_syncs_its_files() {
     let dir = tempfile::tempdir().unwrap();
     // With a folder in place of its log the node cannot start, so the command ends once it has written its files.
-    let line = format!("dev --nodes 1 --dir demo --base-port {}", free_port());
+    let line = format!("dev --nodes 1 --dir demo --base-port {}", free_address().port());
     fs::create_dir_all(dir.path().join("demo/node-1.log")).unwrap();
     fs::write(dir.path().join("demo/cluster.json"), r#"{"cluster": "demo", "nodes": [{}]}"#).unwrap();
     assert_syncs(dir.path(), &line, 1, "demo/client.toml");

@@ -1,15 +1,15 @@
-//! docs/configuration.md against the program: each key there exists, each key that exists is there, and the defaults are the right ones.
+//! docs/configuration.md against the program: each key there exists, each key that exists is there, and the
+//! defaults are the right ones.
 
 use std::ffi::OsString;
 use std::path::Path;
 
-use raft_net::TlsIdentity;
-use raft_net::pki::{CertificateAuthority, DEFAULT_VALIDITY};
 use raft_node::client::ClientConfig;
 use raft_node::config::flags::Variables;
 use raft_node::config::{ClientFile, NodeConfig, Overrides};
+use testkit::Site;
 
-const PAGE: &str = include_str!("../../../docs/configuration.md");
+const PAGE: &str = include_str!("../../../../docs/configuration.md");
 
 /// The files on the page: that of a node, and that of a client.
 fn examples() -> [&'static str; 2] {
@@ -128,8 +128,6 @@ fn the_file_of_a_client_is_understood() {
     let with = client(file).unwrap();
     let reworded = client(&file.replace("5000", "\"5s\"").replace("[]", "[\"2\"]")).unwrap();
     assert_eq!((reworded.timeout, reworded.read_from), (with.timeout, [raft_core::NodeId(2)].into()));
-    let authority = CertificateAuthority::generate(DEFAULT_VALIDITY).unwrap();
-    let own = authority.issue_client(&with.cluster, "admin", DEFAULT_VALIDITY).unwrap();
-    let tls = TlsIdentity::from_pem(&authority.credentials().cert_pem, &own.cert_pem, &own.key_pem).unwrap();
+    let tls = Site::new().client_tls("admin");
     assert_eq!(with.timeout, Some(ClientConfig::new(with.nodes, tls).timeout), "the default is another one");
 }

@@ -1,0 +1,5 @@
+//! Commands that need no node, or only a scripted one.
+
+mod cert;
+mod input;
+mod members;

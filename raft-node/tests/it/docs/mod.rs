@@ -1,0 +1,4 @@
+//! The manual agrees with the program.
+
+mod configuration;
+mod tutorial;

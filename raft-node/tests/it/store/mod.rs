@@ -1,0 +1,3 @@
+//! The key-value store, as the library offers it.
+
+mod conformance;
