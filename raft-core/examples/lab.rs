@@ -143,7 +143,7 @@ fn run_seeds(test: &'static LabTest, args: &Args) -> u64 {
     for (seed, failure) in &failures {
         println!("    seed {seed}: {failure}\n    {:?}\n    replay: {}", Variant::of(*seed), replay(test.name, *seed));
     }
-    // The same limit as in `tests/it/lab.rs`.
+    // The same limit as in `tests/it/simulation/lab.rs`.
     let too_many = undecided > runs / 50;
     if too_many {
         println!("    {undecided} histories are undecided");

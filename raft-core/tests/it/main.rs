@@ -1,33 +1,18 @@
 //! Tests of the core from outside.
 
-mod bad_input;
-mod batches;
-mod conflicts;
 #[path = "../../examples/counter.rs"]
 mod counter;
-mod driving;
-mod early_election;
-mod explore;
+mod disks;
+mod elections;
+mod full;
 mod fuzz;
-mod hand;
-mod handover;
-mod lab;
-mod lagging;
-mod lasting;
-mod lost_entries;
-mod members;
-mod news;
-mod processes;
-mod promotion;
-mod quick_start;
+mod interface;
+mod membership;
 mod quiescence;
-mod returning;
-mod review;
-mod rounds;
+mod reads;
+mod replication;
 mod rules;
 mod scripts;
-mod serialized;
+mod server;
 mod sharing;
-mod survivors;
-mod swarm;
-mod worth;
+mod simulation;

@@ -8,7 +8,7 @@ use raft_core::{
     MembershipChange, Message, NodeId, ProposeError, Raft, Recovered, Role, Term, VoteReply, VoteRequest,
 };
 
-use crate::hand::{Server, ack, append, appends, ask_vote, config, id, to, vote};
+use crate::server::{Server, ack, append, appends, ask_vote, config, id, to, vote};
 
 fn granted(sent: &[raft_core::Envelope], candidate: u64) -> Option<bool> {
     to(sent, candidate).into_iter().find_map(|body| match body {

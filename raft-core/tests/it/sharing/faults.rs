@@ -90,9 +90,8 @@ impl Run {
     }
 }
 
-#[test]
-fn budgets_hold_their_invariants_and_every_member_catches_up() {
-    for seed in 0..crate::swarm::seeds().div_ceil(4) {
+pub(crate) fn run_first(seeds: u64) {
+    for seed in 0..seeds {
         let outcome = catch_unwind(|| {
             let mut run = Run::new(seed);
             (0..EVENTS).for_each(|_| run.happen());
@@ -100,4 +99,9 @@ fn budgets_hold_their_invariants_and_every_member_catches_up() {
         });
         assert!(outcome.is_ok(), "seed {seed}");
     }
+}
+
+#[test]
+fn budgets_hold_their_invariants_and_every_member_catches_up() {
+    run_first(crate::simulation::swarm::seeds(8).div_ceil(4));
 }

@@ -1,0 +1,5 @@
+//! Changes of the membership.
+
+mod changes;
+mod compaction;
+mod promotion;

@@ -1,0 +1,4 @@
+//! Linearizable reads. Leases and reads at followers are in `elections/handover.rs`.
+
+mod earlier_terms;
+mod rounds;
