@@ -690,6 +690,3 @@ fn create(dir: &Path, owner: &Identity, limit: u64) -> Result<Replayed, StorageE
 
 #[cfg(test)]
 mod tests;
-#[cfg(test)]
-#[path = "../../tests/it/waiting.rs"]
-mod waiting;

@@ -289,8 +289,9 @@ fn run(
 
 #[cfg(test)]
 mod tests {
+    use testkit::eventually_blocking;
+
     use super::super::file::list;
-    use super::super::waiting::wait_until;
     use super::*;
 
     #[test]
@@ -402,7 +403,7 @@ mod tests {
         spares.prepare(1, 2 * PIECE + 4096, true);
         let file = Arc::new(spares.take().unwrap());
         spares.retired(file.clone());
-        wait_until("the file is empty", || file.size() == 0);
+        eventually_blocking("the file is empty", || file.size() == 0);
         assert_eq!(list(dir.path()).unwrap().0, [] as [u64; 0]);
     }
 
@@ -415,7 +416,7 @@ mod tests {
         // This directory does not exist, so it cannot be synced.
         let spares = Spares::start(dir.path().join("gone"), 0).unwrap();
         spares.retired(file.clone());
-        wait_until("the file is removed", || !file.path().exists());
+        eventually_blocking("the file is removed", || !file.path().exists());
         std::thread::sleep(20 * PAUSE);
         assert_eq!(file.size(), 2 * PIECE);
     }

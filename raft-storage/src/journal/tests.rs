@@ -2,8 +2,8 @@ use std::{fs, thread};
 
 use bytes::Bytes;
 use raft_core::{Entries, EntryKind, HardState, Segment, Term, WriteSeq};
+use testkit::eventually_blocking;
 
-use super::waiting::wait_until;
 use super::*;
 use crate::cache_probe::{cache_can_be_watched, read_from_disks, uncached};
 use crate::storage::StorageReader;
@@ -33,7 +33,9 @@ fn a_disk_that_was_full_for_a_while_is_written_to_again() {
     let mut storage = open(dir.path(), &options);
     // Wait for the second segment. Then block the name of the temporary file, so that the third cannot be made.
     let obstacle = dir.path().join("unfinished.tmp");
-    wait_until("it is prepared", || file::list(dir.path()).unwrap().0.len() >= 2 && fs::create_dir(&obstacle).is_ok());
+    eventually_blocking("it is prepared", || {
+        file::list(dir.path()).unwrap().0.len() >= 2 && fs::create_dir(&obstacle).is_ok()
+    });
     begin_next_segment(&mut storage);
     // Leaves time for the attempt to fail. If it is still to come, the outcome is the same.
     thread::sleep(std::time::Duration::from_millis(200));

@@ -7,6 +7,8 @@ use raft_storage::{
 };
 use tempfile::TempDir;
 
+use crate::support::{copy_dir, me};
+
 struct InMemory;
 
 impl conformance::Factory for InMemory {
@@ -114,7 +116,7 @@ impl OnRocks {
     }
 
     fn open(&mut self, dir: TempDir) -> RocksStorage {
-        let storage = RocksStorage::open(dir.path(), &crate::me(), &self.options).unwrap();
+        let storage = RocksStorage::open(dir.path(), &me(), &self.options).unwrap();
         self.dirs.push(dir);
         storage
     }
@@ -130,7 +132,7 @@ impl conformance::Factory for OnRocks {
 
     fn restart(&mut self, storage: RocksStorage) -> RocksStorage {
         let dir = tempfile::tempdir().unwrap();
-        crate::copy_dir(storage.dir(), dir.path());
+        copy_dir(storage.dir(), dir.path());
         drop(storage);
         self.dirs.clear();
         self.open(dir)
@@ -161,7 +163,7 @@ impl InJournal {
     }
 
     fn open(&mut self, dir: TempDir) -> JournalStorage {
-        let storage = JournalStorage::open(dir.path(), &crate::me(), &self.options).unwrap();
+        let storage = JournalStorage::open(dir.path(), &me(), &self.options).unwrap();
         self.dirs.push(dir);
         storage
     }
@@ -177,7 +179,7 @@ impl conformance::Factory for InJournal {
 
     fn restart(&mut self, storage: JournalStorage) -> JournalStorage {
         let dir = tempfile::tempdir().unwrap();
-        crate::copy_dir(storage.dir(), dir.path());
+        copy_dir(storage.dir(), dir.path());
         drop(storage);
         self.dirs.clear();
         self.open(dir)

@@ -20,11 +20,12 @@ use raft_core::{
 use raft_storage::{MemoryStorage, Options, RocksStorage, Storage, StorageReader};
 use tempfile::TempDir;
 
-use super::{GROUP, copy_dir, me, newest_wal};
+use crate::support::{GROUP, copy_dir, me, newest_wal};
 
 /// Seeds that once failed.
 const REGRESSIONS: [u64; 0] = [];
-const SEEDS: u64 = 24;
+/// With so many, every situation occurs often.
+pub(crate) const SEEDS: u64 = 24;
 const STEPS: u64 = 60;
 
 /// The end of the write-ahead log: the file that is written to, and its length.
@@ -36,10 +37,14 @@ fn end_of_wal(dir: &Path) -> (OsString, u64) {
 
 #[test]
 fn the_model_of_a_disk_and_the_real_stores_do_the_same() {
+    compare(2);
+}
+
+pub(crate) fn compare(usual_seeds: u64) {
     let number = |name: &str| std::env::var(name).ok().map(|value| value.parse::<u64>().expect("a number"));
     let seeds: Vec<u64> = match number("RAFT_DIFFERENTIAL_SEED") {
         Some(seed) => vec![seed],
-        None => REGRESSIONS.into_iter().chain(0..number("RAFT_DIFFERENTIAL_SEEDS").unwrap_or(SEEDS)).collect(),
+        None => REGRESSIONS.into_iter().chain(0..number("RAFT_DIFFERENTIAL_SEEDS").unwrap_or(usual_seeds)).collect(),
     };
     let mut seen = Seen::default();
     for seed in &seeds {

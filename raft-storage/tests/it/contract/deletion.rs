@@ -3,7 +3,7 @@
 use raft_core::{GroupId, LogIndex, NodeId, Write};
 use raft_storage::{Acquaintance, MemoryStorage, Storage, StorageError, StorageReader};
 
-use super::{append, open};
+use crate::support::{append, open};
 
 const GROUPS: [GroupId; 3] = [GroupId(0), GroupId(1), GroupId(2)];
 

@@ -1,5 +1,7 @@
 //! The high-water mark: a log that has lost its end is refused, and no other.
 
+mod full;
+
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -7,9 +9,9 @@ use std::path::{Path, PathBuf};
 use raft_core::{GroupId, HardState, LogId, LogIndex, Membership, NodeId, SnapshotMeta, Term, Write};
 use raft_storage::{Engine, Storage, StorageError, Store, StoreOptions};
 use tempfile::TempDir;
+use testkit::eventually_blocking;
 
-use super::waiting::wait_until;
-use super::{GROUP, append, copy_dir, list, me, newest_wal};
+use crate::support::{GROUP, append, copy_dir, list, me, newest_wal};
 
 pub(crate) const ENGINES: [Engine; 2] = [Engine::RocksDb, Engine::Journal];
 const PAGE: usize = 4096;
@@ -126,7 +128,7 @@ fn the_mark_follows_while_the_store_is_open_and_idle() {
         let mut store = data.open().unwrap();
         for last in [10, 20] {
             fill(&mut store, last);
-            wait_until("either page of the mark has the last write", || {
+            eventually_blocking("either page of the mark has the last write", || {
                 [0, PAGE].into_iter().all(|page| {
                     let killed = data.copy();
                     change(&killed.mark(), |bytes| bytes[page..page + PAGE].fill(0));
@@ -224,35 +226,6 @@ fn a_manifest_that_is_cut_back_is_refused() {
     }
 }
 
-/// With small buffers, so that there are several files of each kind.
-#[test]
-fn whichever_file_is_deleted_or_cut_the_log_is_whole_or_damaged() {
-    for (engine, folder) in [(Engine::RocksDb, ""), (Engine::Journal, ""), (Engine::Journal, "meta")] {
-        let data = Data::with(engine, 20);
-        fill(&mut data.open().unwrap(), 400);
-        let mut refused = 0;
-        for name in list(&data.log().join(folder)) {
-            for halves in [None, Some(0), Some(1)] {
-                let copy = data.copy();
-                let path = copy.log().join(folder).join(&name);
-                match halves {
-                    _ if path.is_dir() => fs::remove_dir_all(path).unwrap(),
-                    None => fs::remove_file(path).unwrap(),
-                    Some(halves) => change(&path, |bytes| bytes.truncate(bytes.len() / 2 * halves)),
-                }
-                match copy.open() {
-                    Ok(mut store) => assert_eq!(store.recover(GROUP).unwrap().last_index, LogIndex(400), "{name:?}"),
-                    Err(error) => {
-                        assert!(error.is_damage(), "{name:?}: {error}");
-                        refused += 1;
-                    }
-                }
-            }
-        }
-        assert!(refused >= 9, "{refused}");
-    }
-}
-
 #[test]
 fn a_mark_without_its_log_is_refused() {
     for engine in ENGINES {
@@ -297,26 +270,6 @@ fn a_log_without_a_mark_gets_one_wherever_that_is_to_lie() {
             fill(&mut data.open().unwrap(), 20);
             lose_from(&data, 15);
             data.assert_refused("the log has lost its end");
-        }
-    }
-}
-
-/// Buffers are flushed, segments reused, and files deleted until none has the last write.
-#[test]
-fn no_kill_and_no_close_leaves_the_mark_ahead() {
-    for engine in ENGINES {
-        let data = Data::new(engine);
-        for last in (1..=6).map(|round| round * 250) {
-            let mut store = data.open().unwrap();
-            fill(&mut store, last);
-            assert_eq!(data.copy().last(), last);
-            let membership = Membership::of_voters([NodeId(1)]);
-            let log_start = Some(SnapshotMeta { last: LogId::new(Term(1), LogIndex(last)), membership });
-            store.write(&[(GROUP, Write { log_start, ..append(last + 1, 1, &[]).1 })]).unwrap();
-            assert!(matches!(data.open(), Err(StorageError::InUse { .. })));
-            assert_eq!(data.copy().last(), last);
-            drop(store);
-            assert_eq!([data.last(), data.last()], [last; 2]);
         }
     }
 }

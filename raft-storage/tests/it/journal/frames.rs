@@ -1,5 +1,7 @@
 //! The journal: torn writes, damage, segments that are used again.
 
+mod full;
+
 use std::fs;
 use std::path::{Path, PathBuf};
 
@@ -12,7 +14,7 @@ use raft_storage::{
     StorageReader,
 };
 
-use super::{GROUP, append, copy_dir, forget_mark, me};
+use crate::support::{GROUP, append, copy_dir, forget_mark, me};
 
 fn tiny() -> JournalOptions {
     let mut options = JournalOptions::default();
@@ -94,52 +96,6 @@ fn images(dir: &Path) -> Vec<(PathBuf, Vec<u8>)> {
     files.into_iter().filter_map(image).collect()
 }
 
-/// The power fails during a write, and any of the sectors that it changed reached the disk. Then the log is as it was
-/// before that write, or as after.
-#[test]
-fn a_torn_write_is_there_as_a_whole_or_not_at_all() {
-    let (mut kept, mut lost, mut begun) = (0, 0, 0);
-    for seed in 0..6 {
-        let mut dice = Dice::new(seed, 77);
-        let mut dir = tempfile::tempdir().unwrap();
-        let (mut storage, mut memory, mut seq) = (open(dir.path()).unwrap(), MemoryStorage::new(), 0);
-        for step in 0..330 {
-            let batch = any_batch(&mut dice, &mut memory, &mut seq);
-            if step % 11 != 10 {
-                storage.write(&batch).unwrap();
-                memory.write(&batch).unwrap();
-                continue;
-            }
-            let before = contents(&mut memory);
-            let copy = tempfile::tempdir().unwrap();
-            let old = settled_images(dir.path());
-            let mark = fs::read(dir.path().join("meta/MARK")).unwrap();
-            storage.write(&batch).unwrap();
-            copy_dir(dir.path(), copy.path());
-            fs::write(copy.path().join("meta/MARK"), mark).unwrap();
-            drop(storage);
-            begun += u64::from(tear(&mut dice, &old, copy.path()));
-            dir = copy;
-            storage = open(dir.path()).unwrap();
-            let found = contents(&mut storage);
-            let mut after = MemoryStorage::new();
-            std::mem::swap(&mut after, &mut memory);
-            if found == before {
-                lost += 1;
-                // Go on from there.
-                memory = after;
-            } else {
-                after.write(&batch).unwrap();
-                assert_eq!(found, contents(&mut after), "seed {seed}, step {step}");
-                memory = after;
-                kept += 1;
-            }
-        }
-        assert_eq!(contents(&mut storage), contents(&mut memory));
-    }
-    assert!(kept >= 10 && lost >= 10 && begun >= 5, "kept {kept}, lost {lost}, begun segments {begun}");
-}
-
 /// Writes `last` to a new journal, behind an entry of `before` bytes. Returns the file that has it, and its bytes.
 fn ending_with(dir: &Path, before: usize, last: Write) -> (PathBuf, Vec<u8>) {
     let mut storage = JournalStorage::open(dir, &me(), &JournalOptions::default()).unwrap();
@@ -206,86 +162,6 @@ fn a_torn_write_that_looks_like_a_flipped_bit_is_refused() {
     image[begin + cut..][..512].copy_from_slice(&value[cut..][..512]);
     fs::write(path, image).unwrap();
     assert_eq!(open(dir.path()).unwrap().recover(GROUP).unwrap().last_index, LogIndex(1));
-}
-
-/// The segments, once none is being prepared: when their names are the same twice.
-fn settled_images(dir: &Path) -> Vec<(PathBuf, Vec<u8>)> {
-    let names = |images: &[(PathBuf, Vec<u8>)]| images.iter().map(|(path, _)| path.clone()).collect::<Vec<_>>();
-    let mut before = images(dir);
-    loop {
-        std::thread::sleep(std::time::Duration::from_millis(20));
-        let now = images(dir);
-        if names(&now) == names(&before) {
-            return now;
-        }
-        before = now;
-    }
-}
-
-/// Puts back some of the sectors that have changed since `old`. Returns whether a segment was begun since then.
-fn tear(dice: &mut Dice, old: &[(PathBuf, Vec<u8>)], dir: &Path) -> bool {
-    const SECTOR: usize = 512;
-    let mut begins = false;
-    let all = dice.pick(4);
-    // The next segment is prepared, perhaps from an obsolete one, only when the write is durable. So at the time of the
-    // power failure that has not happened: undo it.
-    let is_old = |path: &Path| old.iter().any(|(old, _)| old.file_name() == path.file_name());
-    images(dir).iter().filter(|(path, _)| !is_old(path)).for_each(|(path, _)| fs::remove_file(path).unwrap());
-    for (path, image) in old {
-        let path = dir.join(path.file_name().unwrap());
-        if !path.exists() {
-            fs::write(path, image).unwrap();
-        }
-    }
-    for (path, image) in images(dir) {
-        let name = path.file_name();
-        let Some((_, before)) = old.iter().find(|(old, _)| old.file_name() == name) else { continue };
-        let mut torn = image.clone();
-        for (now, before) in torn.chunks_mut(SECTOR).zip(before.chunks(SECTOR)) {
-            if now != before && (all == 0 || all > 1 && dice.chance(1, 2)) {
-                now.copy_from_slice(before);
-            }
-        }
-        begins |= image[..SECTOR] != before[..SECTOR];
-        fs::write(path, torn).unwrap();
-    }
-    begins
-}
-
-/// Whatever bit is damaged: the log is refused, or nothing is lost.
-#[test]
-fn damage_is_refused() {
-    let dir = tempfile::tempdir().unwrap();
-    let (mut dice, mut seq) = (Dice::new(5, 78), 0);
-    let (mut storage, mut memory) = (open(dir.path()).unwrap(), MemoryStorage::new());
-    for _ in 0..60 {
-        let batch = any_batch(&mut dice, &mut memory, &mut seq);
-        storage.write(&batch).unwrap();
-        memory.write(&batch).unwrap();
-    }
-    storage.write(&[(GroupId(3), any_write(&mut dice, &memory.recover(GroupId(3)).unwrap(), 999))]).unwrap();
-    let whole = contents(&mut storage);
-    drop(storage);
-    forget_mark(dir.path());
-    let (mut refused, mut unharmed) = (0, 0);
-    for _ in 0..400 {
-        let copy = tempfile::tempdir().unwrap();
-        copy_dir(dir.path(), copy.path());
-        let files = images(copy.path());
-        let (path, mut image) = files[dice.pick(files.len())].clone();
-        let at = dice.pick(image.len());
-        image[at] ^= 1 << dice.pick(8);
-        fs::write(path, image).unwrap();
-        match open(copy.path()) {
-            Ok(mut storage) => {
-                assert!(contents(&mut storage) == whole, "byte {at}: something was lost without a word");
-                unharmed += 1;
-            }
-            Err(StorageError::Damaged { .. } | StorageError::Record { .. } | StorageError::Gap { .. }) => refused += 1,
-            Err(other) => panic!("{other}"),
-        }
-    }
-    assert!(refused > 50 && unharmed > 10, "refused {refused}, unharmed {unharmed}");
 }
 
 #[test]
@@ -368,10 +244,10 @@ fn a_journal_belongs_to_one_node_and_one_engine() {
     let other = |cluster, node| JournalStorage::open(&dir, &Identity::new(cluster, NodeId(node)), &tiny()).unwrap_err();
     assert!(matches!(other("prod", 1), StorageError::WrongCluster { .. }));
     assert!(matches!(other("test", 2), StorageError::WrongNode { .. }));
-    let error = super::open(&dir).unwrap_err();
+    let error = crate::support::open(&dir).unwrap_err();
     assert!(matches!(error, StorageError::NotALog { .. }), "{error}");
     let rocks = tmp.path().join("rocks");
-    super::open(&rocks).unwrap();
+    crate::support::open(&rocks).unwrap();
     let error = open(&rocks).unwrap_err().to_string();
     assert!(error.contains("engine `rocksdb`"), "{error}");
     fs::write(dir.join("thesis.tex"), "dear").unwrap();

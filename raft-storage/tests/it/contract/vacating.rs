@@ -3,7 +3,7 @@
 use raft_core::{GroupId, HardState, LogId, LogIndex, Membership, NodeId, SnapshotMeta, Term, Write};
 use raft_storage::{Engine, MemoryStorage, RecoveredLog, Storage, StorageError, StorageReader, Store, StoreOptions};
 
-use super::{GROUP, append, me};
+use crate::support::{GROUP, append, me};
 
 const OTHER: GroupId = GroupId(2);
 

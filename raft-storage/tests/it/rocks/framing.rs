@@ -1,11 +1,13 @@
 //! Damage to the frames in which RocksDB keeps its write-ahead log and its MANIFEST.
 
+mod full;
+
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 
 use raft_storage::{Storage, StorageError};
 
-use super::{GROUP, append, copy_dir, forget_mark, open, payloads};
+use crate::support::{GROUP, append, copy_dir, forget_mark, open, payloads};
 
 /// A frame's header: checksum u32, length u16, kind u8.
 const HEADER: usize = 7;
@@ -46,35 +48,6 @@ fn frames(bytes: &[u8]) -> Vec<usize> {
         Some(at + HEADER + usize::from(length)).filter(|next| *next < bytes.len())
     };
     std::iter::successors(Some(0), next).collect()
-}
-
-/// With a wrong length or kind, RocksDB alone would take the rest of the file for torn off by a power failure, or read
-/// on for ever.
-#[test]
-fn a_flipped_bit_in_the_header_of_a_frame_is_refused() {
-    let dir = tempfile::tempdir().unwrap();
-    reopened(dir.path());
-    for file in [wal(dir.path()), manifest(dir.path())] {
-        let good = fs::read(&file).unwrap();
-        let frames = frames(&good);
-        assert!(frames.len() >= 3, "{}: {frames:?}", file.display());
-        for at in frames {
-            for bit in 32..HEADER * 8 {
-                let copy = tempfile::tempdir().unwrap();
-                copy_dir(dir.path(), copy.path());
-                let mut bad = good.clone();
-                bad[at + bit / 8] ^= 1 << (bit % 8);
-                let name = file.file_name().unwrap();
-                fs::write(copy.path().join(name), &bad).unwrap();
-                let outcome = open(copy.path()).map(|storage| payloads(&storage).len());
-                assert!(
-                    matches!(outcome, Err(StorageError::Damaged { .. })),
-                    "{}, frame at {at}, bit {bit}: {outcome:?}",
-                    file.display()
-                );
-            }
-        }
-    }
 }
 
 /// What a power failure leaves of an unfinished write is no damage: the log opens without that write.

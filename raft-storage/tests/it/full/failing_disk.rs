@@ -1,71 +1,32 @@
-//! A write that the disk refuses poisons the storage, and loses nothing that was acknowledged before.
+//! Writes and syncs that fail. Each test starts itself again under strace, which injects the error.
 
 use std::env;
 use std::path::{Path, PathBuf};
-use std::process::Command;
+use std::process::{Command, Output};
 
 use raft_core::{GroupId, LogId, LogIndex, Membership, NodeId, SnapshotMeta, Term, Write};
 use raft_storage::{Engine, Storage, StorageError, StorageReader, Store, StoreOptions};
+use testkit::eventually_blocking;
 
-use super::mark::file_with;
-use super::waiting::wait_until;
-use super::{GROUP, append, me, open};
+use crate::directory::failing_disk::{DIR, acknowledged, made_with, open_store, write_until_it_fails};
+use crate::directory::mark::file_with;
+use crate::support::{GROUP, append, me, open};
 
-const DIR: &str = "RAFT_STORAGE_TEST_FULL_DISK";
-const SYNC_DIR: &str = "RAFT_STORAGE_TEST_FAILED_SYNC";
-const DIRECT_DIR: &str = "RAFT_STORAGE_TEST_FAILED_DIRECT_WRITE";
-const PIN_DIR: &str = "RAFT_STORAGE_TEST_FAILED_PIN";
-const OPEN_DIR: &str = "RAFT_STORAGE_TEST_FAILED_OPENING";
-const MARK_DIR: &str = "RAFT_STORAGE_TEST_FAILED_MARK";
-const UNSYNCED_DIR: &str = "RAFT_STORAGE_TEST_UNSYNCED_WRITE";
-const MEET_DIR: &str = "RAFT_STORAGE_TEST_FAILED_MEETING";
-
-/// The operating system refuses to let a file of this process grow beyond a limit, as a full disk would. The limit cannot be taken
-/// back, so this is a process of its own: this very test, started again.
-#[test]
-fn a_full_disk_poisons() {
-    if let Some(dir) = env::var_os(DIR) {
-        return write_until_it_fails(Path::new(&dir));
-    }
-    [Engine::RocksDb, Engine::Journal].into_iter().for_each(fills_the_disk);
-}
-
-fn fills_the_disk(engine: Engine) {
-    let dir = made_with(engine);
-    let script = "trap '' XFSZ; ulimit -f 4096; exec \"$0\" --exact failing_disk::a_full_disk_poisons --nocapture";
-    let output =
-        Command::new("sh").arg("-c").arg(script).arg(env::current_exe().unwrap()).env(DIR, dir.path()).output();
-    let output = output.unwrap();
-    let text = String::from_utf8_lossy(&output.stdout);
-    assert!(output.status.success(), "{text}\n{}", String::from_utf8_lossy(&output.stderr));
-    let acknowledged = acknowledged(&text).unwrap();
-    assert!(if engine == Engine::Journal { acknowledged == 199 } else { acknowledged > 0 }, "{acknowledged}");
-    let last = open_store(dir.path()).recover(GROUP).unwrap().last_index;
-    assert!(last == LogIndex(acknowledged) || last == LogIndex(acknowledged + 1), "{last} of {acknowledged}");
-}
-
-/// Creates a directory with this engine, which is recognised when it is opened again.
-///
-/// Waits until the second segment of a journal is prepared, so that for some time only writes are synced.
-fn made_with(engine: Engine) -> tempfile::TempDir {
-    let dir = tempfile::tempdir().unwrap();
-    let mut options = StoreOptions::default();
-    options.engine = Some(engine);
-    let store = Store::open(dir.path(), &me(), &options).unwrap();
-    if engine == Engine::Journal {
-        wait_until("the second segment is prepared", || dir.path().join(format!("{:020}.journal", 2)).exists());
-    }
-    drop(store);
-    dir
-}
-
-fn open_store(dir: &Path) -> Store {
-    Store::open(dir, &me(), &StoreOptions::default()).unwrap()
-}
-
-/// How many writes succeeded before one failed, if one did.
-fn acknowledged(text: &str) -> Option<u64> {
-    text.split("acknowledged ").nth(1)?.split(' ').next()?.parse().ok()
+/// Runs `test` of this file on `dir` in a child process, whose `nth` system `call` fails with `error`. If there are
+/// `paths`, only calls on them count. The trace is in the standard error.
+fn under_strace(test: &str, dir: &Path, call: &str, error: &str, nth: u32, paths: &[PathBuf]) -> Output {
+    // Some containers do not allow tracing.
+    let works =
+        Command::new("strace").args(["-qq", "-o", "/dev/null", "true"]).status().is_ok_and(|status| status.success());
+    assert!(works, "strace is not installed (`cargo xtask setup` installs it), or may not trace");
+    Command::new("strace")
+        .args(["-f", "-qq", "-e", &format!("trace={call}"), "-e", &format!("inject={call}:error={error}:when={nth}")])
+        .args(paths.iter().flat_map(|path| [Path::new("-P"), path]))
+        .arg(env::current_exe().unwrap())
+        .args(["--exact", &format!("full::failing_disk::{test}"), "--nocapture"])
+        .env(DIR, dir)
+        .output()
+        .unwrap()
 }
 
 /// After a failed sync, the next one may succeed without having written what the first one could not (Rebello et al.,
@@ -75,10 +36,9 @@ fn acknowledged(text: &str) -> Option<u64> {
 /// Runs in a process of its own, in which strace makes a sync fail.
 #[test]
 fn a_failed_sync_is_final() {
-    if let Some(dir) = env::var_os(SYNC_DIR) {
+    if let Some(dir) = env::var_os(DIR) {
         return write_until_it_fails(Path::new(&dir));
     }
-    require_strace();
     // Opening syncs some files as well, and fails when that fails. The first sync after it is that of the first write.
     for engine in [Engine::RocksDb, Engine::Journal] {
         let fails = |nth| writes_until_sync_fails(engine, nth);
@@ -90,14 +50,7 @@ fn a_failed_sync_is_final() {
 
 fn writes_until_sync_fails(engine: Engine, nth: u32) -> Option<u64> {
     let dir = made_with(engine);
-    let inject = format!("inject=fdatasync:error=EIO:when={nth}");
-    let output = Command::new("strace")
-        .args(["-f", "-qq", "-o", "/dev/null", "-e", "trace=fdatasync", "-e", &inject])
-        .arg(env::current_exe().unwrap())
-        .args(["--exact", "failing_disk::a_failed_sync_is_final", "--nocapture"])
-        .env(SYNC_DIR, dir.path())
-        .output()
-        .unwrap();
+    let output = under_strace("a_failed_sync_is_final", dir.path(), "fdatasync", "EIO", nth, &[]);
     let acknowledged = acknowledged(&String::from_utf8_lossy(&output.stdout))?;
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     let last = open_store(dir.path()).recover(GROUP).unwrap().last_index;
@@ -110,9 +63,10 @@ fn writes_until_sync_fails(engine: Engine, nth: u32) -> Option<u64> {
 /// for them. Then the journal writes through the page cache. Any other error is final.
 #[test]
 fn a_direct_write_that_is_refused_is_repeated_and_one_that_fails_is_not() {
+    const TEST: &str = "a_direct_write_that_is_refused_is_repeated_and_one_that_fails_is_not";
     const WRITES: u64 = 10;
     let payload = |index| vec![index as u8; 1500];
-    if let Some(dir) = env::var_os(DIRECT_DIR) {
+    if let Some(dir) = env::var_os(DIR) {
         // In a new directory, the writes do not fit into one segment.
         let mut options = StoreOptions::default();
         (options.engine, options.journal.segment_bytes) = (Some(Engine::Journal), 16_384);
@@ -120,18 +74,10 @@ fn a_direct_write_that_is_refused_is_repeated_and_one_that_fails_is_not() {
         let written = (1..=WRITES).filter(|&index| storage.write(&[append(index, 1, &[&payload(index)])]).is_ok());
         return println!("acknowledged {} writes", written.count());
     }
-    require_strace();
     // Returns the descriptors of all writes to the segment.
     let run_in = |dir: tempfile::TempDir, segment: u64, error: &str, nth: u32, expected: u64| -> Vec<String> {
-        let output = Command::new("strace")
-            .args(["-f", "-qq", "-e", "trace=pwritev", "-e", &format!("inject=pwritev:error={error}:when={nth}"), "-P"])
-            .arg(dir.path().canonicalize().unwrap().join(format!("{segment:020}.journal")))
-            .arg(env::current_exe().unwrap())
-            .args(["--exact", "failing_disk::a_direct_write_that_is_refused_is_repeated_and_one_that_fails_is_not"])
-            .arg("--nocapture")
-            .env(DIRECT_DIR, dir.path())
-            .output()
-            .unwrap();
+        let path = dir.path().canonicalize().unwrap().join(format!("{segment:020}.journal"));
+        let output = under_strace(TEST, dir.path(), "pwritev", error, nth, &[path]);
         let trace = String::from_utf8_lossy(&output.stderr);
         assert_eq!(acknowledged(&String::from_utf8_lossy(&output.stdout)), Some(expected), "{trace}");
         let entries = open_store(dir.path()).reader().entries(GROUP, LogIndex(1), LogIndex(WRITES), usize::MAX);
@@ -155,11 +101,11 @@ fn a_direct_write_that_is_refused_is_repeated_and_one_that_fails_is_not() {
 /// A journal that cannot be read is tried again without its obsolete segments. One that cannot be written is not.
 #[test]
 fn a_failed_write_or_sync_is_final_while_a_journal_is_opened() {
-    if let Some(dir) = env::var_os(OPEN_DIR) {
+    const TEST: &str = "a_failed_write_or_sync_is_final_while_a_journal_is_opened";
+    if let Some(dir) = env::var_os(DIR) {
         let opened = Store::open(Path::new(&dir), &me(), &StoreOptions::default());
         return println!("{}", opened.map_or_else(|error| error.to_string(), |_| "opened".to_owned()));
     }
-    require_strace();
     let cases = [
         ("pwritev", 1, "write the log"),
         ("fdatasync", 1, "write the log"),
@@ -169,14 +115,7 @@ fn a_failed_write_or_sync_is_final_while_a_journal_is_opened() {
     for (call, nth, action) in cases {
         let dir = tempfile::tempdir().unwrap();
         let segments = obsolete_active_and_spare(dir.path());
-        let output = Command::new("strace")
-            .args(["-f", "-qq", "-e", &format!("trace={call}"), "-e", &format!("inject={call}:error=EIO:when={nth}")])
-            .args(segments.iter().flat_map(|path| [Path::new("-P"), path]))
-            .arg(env::current_exe().unwrap())
-            .args(["--exact", "failing_disk::a_failed_write_or_sync_is_final_while_a_journal_is_opened", "--nocapture"])
-            .env(OPEN_DIR, dir.path())
-            .output()
-            .unwrap();
+        let output = under_strace(TEST, dir.path(), call, "EIO", nth, &segments);
         let said = String::from_utf8_lossy(&output.stdout);
         assert!(said.contains(&format!("cannot {action}: Input/output error")), "{call} {nth}: {said}");
         assert!(segments.iter().all(|path| path.exists()));
@@ -191,30 +130,17 @@ fn obsolete_active_and_spare(dir: &Path) -> [PathBuf; 3] {
     (options.engine, options.journal.segment_bytes) = (Some(Engine::Journal), 16_384);
     let mut storage = Store::open(dir, &me(), &options).unwrap();
     (1..=2).for_each(|index| storage.write(&[append(index, 1, &[&[7; 7000]])]).unwrap());
-    wait_until("the third segment is prepared", || segments[2].exists());
+    eventually_blocking("the third segment is prepared", || segments[2].exists());
     let start = SnapshotMeta { last: LogId::new(Term(1), LogIndex(2)), membership: Membership::of_voters([NodeId(1)]) };
     storage.write(&[(GROUP, Write { log_start: Some(start), ..append(3, 1, &[b"last"]).1 })]).unwrap();
     segments
-}
-
-/// For a file that is missing, the advice is to replace the node.
-#[test]
-fn a_file_that_cannot_be_looked_at_is_not_taken_to_be_missing() {
-    for (engine, file) in [(Engine::RocksDb, "CURRENT"), (Engine::Journal, "meta/CURRENT")] {
-        let dir = made_with(engine);
-        let path = dir.path().join(file);
-        // Unlike permissions, a link to itself stops root, too.
-        std::fs::remove_file(&path).and_then(|()| std::os::unix::fs::symlink(&path, &path)).unwrap();
-        let error = Store::open(dir.path(), &me(), &StoreOptions::default()).unwrap_err();
-        assert!(matches!(error, StorageError::Engine { .. }) && error.to_string().contains("os error"), "{error}");
-    }
 }
 
 /// The groups of a node share its disk: when the founders of a new group cannot be synced, no write of any group may be
 /// acknowledged any more.
 #[test]
 fn a_failed_sync_of_founders_is_final_for_all_groups() {
-    if let Some(dir) = env::var_os(PIN_DIR) {
+    if let Some(dir) = env::var_os(DIR) {
         let mut storage = open(Path::new(&dir)).unwrap();
         let error = storage.pin_founders(GroupId(7), &[NodeId(1)]).unwrap_err();
         assert!(matches!(error, StorageError::Engine { .. }), "{error}");
@@ -222,14 +148,14 @@ fn a_failed_sync_of_founders_is_final_for_all_groups() {
         assert!(matches!(later, StorageError::Poisoned { .. }), "{later}");
         return println!("poisoned");
     }
-    dies_of_a_failed_sync(PIN_DIR, "a_failed_sync_of_founders_is_final_for_all_groups");
+    dies_of_a_failed_sync("a_failed_sync_of_founders_is_final_for_all_groups");
 }
 
 /// Known peers are written by another thread, but to the same disk: when they cannot be synced, the log must not be
 /// written any more.
 #[test]
 fn a_failed_sync_of_who_is_who_is_final_for_the_log() {
-    if let Some(dir) = env::var_os(MEET_DIR) {
+    if let Some(dir) = env::var_os(DIR) {
         let mut storage = open(Path::new(&dir)).unwrap();
         let peers = storage.known_peers(GROUP).unwrap();
         let error = peers.meet(NodeId(2), 7).unwrap_err();
@@ -240,31 +166,25 @@ fn a_failed_sync_of_who_is_who_is_final_for_the_log() {
         assert!(matches!(other, StorageError::Poisoned { .. }), "{other}");
         return println!("poisoned");
     }
-    dies_of_a_failed_sync(MEET_DIR, "a_failed_sync_of_who_is_who_is_final_for_the_log");
+    dies_of_a_failed_sync("a_failed_sync_of_who_is_who_is_final_for_the_log");
 }
 
 /// Without its mark, a log could lose its end unnoticed.
 #[test]
 fn a_failed_sync_of_the_mark_is_final_for_the_log() {
-    if let Some(dir) = env::var_os(MARK_DIR) {
+    const TEST: &str = "a_failed_sync_of_the_mark_is_final_for_the_log";
+    if let Some(dir) = env::var_os(DIR) {
         let mut storage = open_store(Path::new(&dir));
         // Both pages of the mark are written after it. On a slow machine they may have been before.
         let _ = storage.write(&[append(1, 1, &[b"x"])]);
-        wait_until("it is poisoned", || storage.founders(GROUP).is_err());
+        eventually_blocking("it is poisoned", || storage.founders(GROUP).is_err());
         return println!("{}", storage.write(&[append(2, 1, &[b"x"])]).unwrap_err());
     }
-    require_strace();
     for (engine, mark) in [(Engine::RocksDb, "MARK"), (Engine::Journal, "meta/MARK")] {
         let dir = made_with(engine);
         std::fs::remove_file(dir.path().join(mark)).unwrap();
-        let output = Command::new("strace")
-            .args(["-f", "-qq", "-e", "trace=fdatasync", "-e", "inject=fdatasync:error=EIO:when=2", "-P"])
-            .arg(dir.path().canonicalize().unwrap().join(mark))
-            .arg(env::current_exe().unwrap())
-            .args(["--exact", "failing_disk::a_failed_sync_of_the_mark_is_final_for_the_log", "--nocapture"])
-            .env(MARK_DIR, dir.path())
-            .output()
-            .unwrap();
+        let path = dir.path().canonicalize().unwrap().join(mark);
+        let output = under_strace(TEST, dir.path(), "fdatasync", "EIO", 2, &[path]);
         let said = String::from_utf8_lossy(&output.stdout);
         assert!(said.contains("cannot write the log's high-water mark") && said.contains("Input/output"), "{said}");
         assert!(open_store(dir.path()).recover(GROUP).unwrap().last_index <= LogIndex(1));
@@ -274,21 +194,15 @@ fn a_failed_sync_of_the_mark_is_final_for_the_log() {
 /// The write whose sync failed is in the kernel's memory, and may never reach the disk.
 #[test]
 fn the_mark_does_not_count_a_write_whose_sync_has_failed() {
-    if let Some(dir) = env::var_os(UNSYNCED_DIR) {
+    const TEST: &str = "the_mark_does_not_count_a_write_whose_sync_has_failed";
+    if let Some(dir) = env::var_os(DIR) {
         let mut storage = open_store(Path::new(&dir));
         let write = |index: &u64| storage.write(&[append(*index, 1, &[format!("entry {index}.").as_bytes()])]).is_ok();
         return println!("acknowledged {} writes", (1..100).take_while(write).count());
     }
-    require_strace();
     for engine in [Engine::RocksDb, Engine::Journal] {
         let dir = made_with(engine);
-        let output = Command::new("strace")
-            .args(["-f", "-qq", "-o", "/dev/null", "-e", "trace=fdatasync", "-e", "inject=fdatasync:error=EIO:when=40"])
-            .arg(env::current_exe().unwrap())
-            .args(["--exact", "failing_disk::the_mark_does_not_count_a_write_whose_sync_has_failed", "--nocapture"])
-            .env(UNSYNCED_DIR, dir.path())
-            .output()
-            .unwrap();
+        let output = under_strace(TEST, dir.path(), "fdatasync", "EIO", 40, &[]);
         let acknowledged = acknowledged(&String::from_utf8_lossy(&output.stdout)).unwrap();
         let (path, mut bytes, at) = file_with(dir.path(), &format!("entry {}.", acknowledged + 1));
         if engine == Engine::Journal {
@@ -301,48 +215,14 @@ fn the_mark_does_not_count_a_write_whose_sync_has_failed() {
     }
 }
 
-/// Fails the test unless strace works. It may be missing, or not be allowed to trace other programs, as in some containers.
-fn require_strace() {
-    let works =
-        Command::new("strace").args(["-qq", "-o", "/dev/null", "true"]).status().is_ok_and(|status| status.success());
-    assert!(works, "strace is not installed (`cargo xtask setup` installs it), or may not trace");
-}
-
 /// Runs the test again in processes of its own, in which the first, second, third... sync fails. One of these is the
 /// sync that the test is about: then it prints "poisoned".
-fn dies_of_a_failed_sync(variable: &str, test: &str) {
-    require_strace();
+fn dies_of_a_failed_sync(test: &str) {
     let fails = |nth: u32| {
         let dir = tempfile::tempdir().unwrap();
-        let inject = format!("inject=fdatasync:error=EIO:when={nth}");
-        let output = Command::new("strace")
-            .args(["-f", "-qq", "-o", "/dev/null", "-e", "trace=fdatasync", "-e", &inject])
-            .arg(env::current_exe().unwrap())
-            .args(["--exact", &format!("failing_disk::{test}"), "--nocapture"])
-            .env(variable, dir.path())
-            .output()
-            .unwrap();
+        let output = under_strace(test, dir.path(), "fdatasync", "EIO", nth, &[]);
         String::from_utf8_lossy(&output.stdout).contains("poisoned")
     };
     // Opening syncs as well, and fails when that fails.
     assert!((1..30).any(fails), "the storage goes on after a failed sync");
-}
-
-fn write_until_it_fails(dir: &Path) {
-    let mut storage = open_store(dir);
-    let payload = vec![7; 3_000_000];
-    for index in 1..=200u64 {
-        // A journal copes with files that are smaller than it wants, but not with a write that fits in none.
-        let payload = if index < 200 { &payload[..100_000] } else { &payload };
-        if let Err(error) = storage.write(&[append(index, 1, &[payload])]) {
-            assert!(matches!(error, StorageError::Engine { .. }), "{error}");
-            let later = storage.write(&[append(index, 1, &[b"x"])]).unwrap_err();
-            assert!(matches!(later, StorageError::Poisoned { .. }), "{later}");
-            assert!(later.to_string().contains(&error.to_string()), "it says why: {later}");
-            assert!(matches!(storage.recover(GROUP), Err(StorageError::Poisoned { .. })));
-            println!("acknowledged {} writes", index - 1);
-            return;
-        }
-    }
-    panic!("200 writes, and the disk refused none");
 }

@@ -5,7 +5,7 @@ use std::path::Path;
 use raft_storage::{JournalOptions, JournalStorage, Storage, StorageError};
 use rocksdb::{BlockBasedOptions, DB, Options, SliceTransform};
 
-use super::{append, list, me, open, payloads};
+use crate::support::{append, list, me, open, payloads};
 
 const IDENTITY: [u8; 9] = [0, 0, 0, 0, 0, 0, 0, 0, 0xF0];
 

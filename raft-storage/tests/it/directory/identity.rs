@@ -10,7 +10,7 @@ use raft_storage::{
 };
 use rocksdb::DB;
 
-use super::{GROUP, append, me, open};
+use crate::support::{GROUP, append, me, open};
 
 #[test]
 fn a_new_directory_gets_an_incarnation_for_life() {

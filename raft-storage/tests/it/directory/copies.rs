@@ -8,7 +8,7 @@ use raft_core::LogIndex;
 use raft_storage::{Engine, Storage, StorageError, Store};
 
 use super::mark::{Data, ENGINES, change, file_with, fill};
-use super::{GROUP, copy_dir, me};
+use crate::support::{GROUP, copy_dir, me};
 
 fn open_copy(data: &Data) -> Result<Store, StorageError> {
     Store::open_copy(data.log(), &me(), &data.options)

@@ -7,6 +7,8 @@ use raft_core::{
 };
 use raft_storage::{JournalOptions, JournalStorage, MemoryStorage, Options, RocksStorage, Storage, StorageReader};
 
+use crate::support::me;
+
 #[derive(Clone, Debug)]
 enum Op {
     /// One synced batch.
@@ -143,14 +145,14 @@ fn in_rocksdb(ops: &[Op], max_record_bytes: usize) {
     let dir = tempfile::tempdir().unwrap();
     let mut options = Options::default();
     options.max_record_bytes = max_record_bytes;
-    run(ops, || RocksStorage::open(dir.path(), &crate::me(), &options).unwrap());
+    run(ops, || RocksStorage::open(dir.path(), &me(), &options).unwrap());
 }
 
 fn in_a_journal(ops: &[Op], segment_bytes: u64, spare_segments: usize) {
     let dir = tempfile::tempdir().unwrap();
     let mut options = JournalOptions::default();
     (options.segment_bytes, options.spare_segments) = (segment_bytes, spare_segments);
-    run(ops, || JournalStorage::open(dir.path(), &crate::me(), &options).unwrap());
+    run(ops, || JournalStorage::open(dir.path(), &me(), &options).unwrap());
 }
 
 fn run<S: Storage>(ops: &[Op], open: impl Fn() -> S) {
@@ -205,16 +207,29 @@ fn run<S: Storage>(ops: &[Op], open: impl Fn() -> S) {
     }
 }
 
-proptest! {
-    #![proptest_config(ProptestConfig { cases: 64, failure_persistence: None, ..ProptestConfig::default() })]
+fn config(cases: u32) -> ProptestConfig {
+    ProptestConfig { cases, failure_persistence: None, ..ProptestConfig::default() }
+}
 
-    #[test]
-    fn rocksdb_and_memory_agree(ops in prop::collection::vec(op(), 1..40), max_record_bytes in prop_oneof![Just(1 << 20), 1..2000usize]) {
+pub(crate) fn compare_rocksdb(cases: u32) {
+    let record_bytes = prop_oneof![Just(1 << 20), 1..2000usize];
+    proptest!(config(cases), |(ops in prop::collection::vec(op(), 1..40), max_record_bytes in record_bytes)| {
         in_rocksdb(&ops, max_record_bytes);
-    }
+    });
+}
 
-    #[test]
-    fn journal_and_memory_agree(ops in prop::collection::vec(op(), 1..60), segment_bytes in 8192..40_000u64, spares in 0..3usize) {
-        in_a_journal(&ops, segment_bytes, spares);
-    }
+pub(crate) fn compare_journal(cases: u32) {
+    proptest!(config(cases), |(ops in prop::collection::vec(op(), 1..60), bytes in 8192..40_000u64, spares in 0..3usize)| {
+        in_a_journal(&ops, bytes, spares);
+    });
+}
+
+#[test]
+fn rocksdb_and_memory_agree() {
+    compare_rocksdb(8);
+}
+
+#[test]
+fn journal_and_memory_agree() {
+    compare_journal(8);
 }

@@ -1,0 +1,4 @@
+//! The log in the journal.
+
+mod frames;
+mod reopening;

@@ -1,0 +1,6 @@
+//! The log in RocksDB.
+
+mod corruption;
+mod flushing;
+mod framing;
+mod generations;
