@@ -7,6 +7,7 @@ mod detector;
 mod patch;
 mod scratch;
 mod table;
+mod test_names;
 
 use std::path::PathBuf;
 use std::process::Command;
@@ -35,7 +36,7 @@ pub(crate) struct Args {
     /// Seeds until the simulator gives up
     #[arg(long, default_value_t = 3000)]
     max_seeds: u64,
-    /// Only look whether the patches still apply
+    /// Only check that the patches still apply, and that their filters name tests
     #[arg(long, conflicts_with_all = ["table", "jobs"])]
     check: bool,
     /// Skip the first run, in which the detectors must be quiet because there is no bug
@@ -110,7 +111,7 @@ pub(crate) fn run(args: &Args) -> Result<()> {
     Ok(())
 }
 
-/// A step of `ci`: every patch still applies.
+/// A step of `ci`: every patch still applies, and its filters name tests.
 pub(crate) fn check() -> Result<()> {
     check_all(&patch::all()?)
 }
@@ -121,7 +122,16 @@ fn check_all(patches: &[Patch]) -> Result<()> {
     if !stale.is_empty() {
         bail!("{} (xtask/mutants/README.md says how to mend a patch)", stale.join("\n"));
     }
-    println!("{} patches apply", patches.len());
+    let tests = test_names::all()?;
+    let mut empty = Vec::new();
+    for Patch { name, detectors, .. } in patches {
+        let unmatched = detectors.iter().filter(|detector| !detector.selects_any(&tests));
+        empty.extend(unmatched.map(|detector| format!("the mutant {name}: `{detector}` selects no test")));
+    }
+    if !empty.is_empty() {
+        bail!("{}\nif a test was moved or renamed, update the line `Detectors:` of the patch", empty.join("\n"));
+    }
+    println!("{} patches apply, and their filters name tests", patches.len());
     Ok(())
 }
 

@@ -9,6 +9,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail};
 
 use super::scratch::Scratch;
+use super::test_names::Test;
 
 mod watch;
 
@@ -40,7 +41,8 @@ pub(super) enum Detector {
 /// Its tests are those of a program that is behind a feature, so `node-tests` does not build them.
 const CHAOS: &str = "raft-node-chaos";
 
-/// The crates whose tests are detectors, and the tests that are not run there because they are detectors of their own.
+/// The crates whose tests are detectors, and the tests that only a filter selects, because they are detectors of their
+/// own.
 const PACKAGES: &[(&str, &str, &[&str])] = &[
     ("core-tests", "raft-core", &["lab::", "swarm::"]),
     ("storage-tests", "raft-storage", &[]),
@@ -55,6 +57,20 @@ impl Detector {
     pub(super) fn needs_setup(&self) -> bool {
         matches!(self, Detector::Tests { package, .. } if *package != "raft-core")
     }
+
+    /// Whether its filter, if it has one, selects one of `tests`.
+    pub(super) fn selects_any(&self, tests: &[Test]) -> bool {
+        let Detector::Tests { package, filter } = self else { return true };
+        tests.iter().any(|test| package_of(&test.file) == Some(package) && test.name.contains(filter.as_str()))
+    }
+}
+
+/// The entry of [`PACKAGES`] that builds a file of the workspace.
+fn package_of(file: &Path) -> Option<&'static str> {
+    if file.starts_with("raft-node/chaos") {
+        return Some(CHAOS);
+    }
+    PACKAGES.iter().map(|(_, package, _)| *package).find(|package| file.starts_with(package.trim_suffix('*')))
 }
 
 impl FromStr for Detector {
@@ -178,12 +194,11 @@ impl Bench<'_> {
         cargo.args(QUICKLY).args(["test", "--no-run", "-p", package]).args(targets);
         let mut ran = 0;
         for mut tests in build(cargo)? {
-            if !filter.is_empty() {
+            if filter.is_empty() {
+                let skipped = PACKAGES.iter().filter(|(_, known, _)| *known == package).flat_map(|(.., skip)| *skip);
+                tests.args(skipped.flat_map(|name| ["--skip", name]));
+            } else {
                 tests.arg(filter);
-            }
-            let skipped = PACKAGES.iter().find(|(_, known, _)| *known == package).map_or(&[][..], |(.., skip)| skip);
-            for name in skipped {
-                tests.args(["--skip", name]);
             }
             let seen = watch::tests(&mut tests, PATIENCE)?;
             ran += seen.ran;
@@ -226,4 +241,26 @@ fn program_in(line: &str) -> Option<Command> {
 fn shorten(text: &str) -> String {
     let line = text.lines().next().unwrap_or_default().trim();
     line.char_indices().nth(110).map_or_else(|| line.to_owned(), |(end, _)| format!("{}…", &line[..end]))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_filter_selects_only_among_the_tests_of_its_detector() {
+        let test = |file: &str, name: &str| Test { file: file.into(), name: name.to_owned() };
+        let tests = [test("raft-node/kv/src/a.rs", "a::tests::first"), test("raft-node/chaos/src/b.rs", "b::second")];
+        for (detector, selects) in [
+            ("swarm", true),
+            ("node-tests", true),
+            ("node-tests: tests::fir", true),
+            ("node-tests: a::first", false),
+            ("node-tests: second", false),
+            ("chaos-tests: second", true),
+            ("core-tests: first", false),
+        ] {
+            assert_eq!(detector.parse::<Detector>().unwrap().selects_any(&tests), selects, "{detector}");
+        }
+    }
 }
