@@ -3,7 +3,6 @@
 use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::time::{Duration, Instant};
 
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
@@ -12,15 +11,6 @@ use crate::buffer::LARGE_VALUE_BYTES;
 
 /// The length of a [`value`].
 pub(crate) const VALUE: u64 = 4 * LARGE_VALUE_BYTES as u64;
-
-/// Waits for RocksDB's threads or the store's. Fails after a minute.
-pub(crate) fn wait_until(what: &str, mut is_so: impl FnMut() -> bool) {
-    let begin = Instant::now();
-    while !is_so() {
-        assert!(begin.elapsed() < Duration::from_mins(1), "never: {what}");
-        std::thread::sleep(Duration::from_millis(2));
-    }
-}
 
 /// It cannot be compressed.
 pub(crate) fn value(key: u64, version: u64) -> Vec<u8> {

@@ -3,6 +3,7 @@
 //! disk or with a snapshot from the leader, leaders change, and sessions end because there are too many.
 
 mod client;
+mod full;
 mod judge;
 mod stores;
 
@@ -148,22 +149,8 @@ fn run(seed: u64) -> Result<Counts, Failure> {
         .map_err(|failure| format!("seed {seed}: {failure}"))
 }
 
-/// Run it with more seeds: `RAFT_TEST_SEEDS=1000 cargo test -p raft-node kv::simulated`.
-#[test]
-fn a_command_that_is_repeated_takes_effect_once_whatever_happens_to_the_servers() {
-    let usual = if std::env::var("RAFT_TEST_LONG").is_ok_and(|long| long == "1") { 24 } else { 12 };
-    let seeds = std::env::var("RAFT_TEST_SEEDS").map_or(usual, |seeds| seeds.parse().expect("a number"));
-    let mut all = Counts::default();
-    for seed in 0..seeds {
-        let counts = run(seed).unwrap_or_else(|failure| panic!("{failure}"));
-        all += counts;
-    }
-    println!("{all:?}");
-    assert!(seeds < 12 || all.is_complete(), "something never occurred: {all:?}");
-}
-
 /// A failure can be repeated only if a run is a function of its seed, although there are real files and threads in it.
 #[test]
 fn the_same_seed_does_the_same() {
-    assert_eq!(run(3), run(3));
+    assert_eq!(run(3).unwrap(), run(3).unwrap());
 }

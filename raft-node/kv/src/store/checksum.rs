@@ -101,11 +101,11 @@ impl KvStore {
 mod tests {
     use raft_core::{EntryKind, Segment, Term};
     use raft_node_api::{Replies, StateMachine as _};
+    use testkit::eventually_blocking;
 
     use super::*;
     use crate::commands;
     use crate::commands::Command as History;
-    use crate::db::testing::wait_until;
     use crate::store::testing::open;
 
     fn put(key: &str, value: &str) -> Bytes {
@@ -121,7 +121,7 @@ mod tests {
             store.apply(&entries.into(), &mut Replies::new(false)).unwrap();
             between(&mut store);
         }
-        wait_until("a checksum", || store.monitor().checksum().is_some_and(|it| it.value.is_some()));
+        eventually_blocking("a checksum", || store.monitor().checksum().is_some_and(|it| it.value.is_some()));
         store.monitor().checksum().unwrap()
     }
 

@@ -6,6 +6,7 @@ use rand::rngs::SmallRng;
 use rand::{Rng as _, SeedableRng as _};
 use rocksdb::perf::{PerfContext, PerfMetric, PerfStatsLevel, set_perf_stats};
 use rocksdb::{BottommostLevelCompaction, CompactOptions, LiveFile};
+use testkit::eventually_blocking;
 
 use super::super::collector::Usage;
 use super::super::layout::write_options;
@@ -13,7 +14,6 @@ use super::super::open::KvOptions;
 use super::super::tuning::{BUFFERS_AT_ONCE, database_options};
 use super::*;
 use crate::buffer::{Buffer, LARGE_VALUE_BYTES};
-use crate::db::testing::wait_until;
 
 const SPACE: GroupId = GroupId::FIRST;
 const LAST_LEVEL: i32 = 6;
@@ -217,6 +217,6 @@ fn nothing_is_ingested_while_compactions_are_far_behind() {
         db.set_options(&[(limit, "1")]).unwrap();
         let next = full(buffer(0..200));
         assert!((0..10 * BUFFERS_AT_ONCE).any(|_| (ingest(&db, &next), !suits(&db, &next, 0)).1), "{limit}");
-        wait_until("compacted", || suits(&db, &next, 0));
+        eventually_blocking("compacted", || suits(&db, &next, 0));
     }
 }

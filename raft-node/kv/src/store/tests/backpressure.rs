@@ -4,9 +4,9 @@ use std::time::{Duration, Instant};
 
 use raft_core::{Entries, EntryKind, Segment, Term};
 use raft_node_api::{Replies, StateMachine, Work};
+use testkit::eventually_blocking;
 
 use crate::db::backpressure::{LIMITED_FROM, SELDOM, SELDOM_EARLY_FROM, may_flush_early, waiting};
-use crate::db::testing::wait_until;
 use crate::store::testing::{open, write};
 use crate::{Command, KvStore};
 
@@ -28,7 +28,7 @@ fn behind(buffers: u64) -> (tempfile::TempDir, KvStore) {
 
 fn catch_up(store: &KvStore) {
     store.backend.db().set_options(&[("disable_auto_compactions", "false")]).unwrap();
-    wait_until("compacted", || waiting(store.backend.db()) < LIMITED_FROM);
+    eventually_blocking("compacted", || waiting(store.backend.db()) < LIMITED_FROM);
 }
 
 /// Puts 100 kB. Returns whether the store took that to be prompt.
@@ -62,5 +62,5 @@ fn small_files_are_seldom_added_to_a_large_backlog() {
     assert!(may_flush_early(u64::MAX, SELDOM));
     catch_up(&store);
     store.persist().unwrap();
-    wait_until("durable", || store.durable() == Some(store.applied()));
+    eventually_blocking("durable", || store.durable() == Some(store.applied()));
 }

@@ -8,9 +8,10 @@ use std::sync::Arc;
 use bytes::{Bytes, BytesMut};
 use raft_core::{EntryKind, LogId, LogIndex, Membership, NodeId, Segment, SnapshotMeta, Term};
 use raft_node_api::{Replies, StateMachine};
+use testkit::eventually_blocking;
 
 use crate::db::collector::Usage;
-use crate::db::testing::{VALUE, blob_files, value, wait_until};
+use crate::db::testing::{VALUE, blob_files, value};
 use crate::store::testing::{open, try_open, write};
 use crate::{Answer, Command, KvError, KvStore, Query};
 
@@ -63,12 +64,12 @@ fn replaced_values_give_their_room_back_and_a_cut_still_has_them() {
     (1..8).for_each(|version| put(&mut store, version..200, version));
     let holds = store.backend.collector().holds();
     assert_eq!((Arc::strong_count(&holds), Arc::weak_count(&holds)), (3, 1), "the collector's thread knows of the cut");
-    wait_until("relocated", || blob_bytes(dir.path()) > live(&store) && live(&store) < 200 * VALUE * 5 / 3);
+    eventually_blocking("relocated", || blob_bytes(dir.path()) > live(&store) && live(&store) < 200 * VALUE * 5 / 3);
     let mut restored = open(other.path());
     restore(&mut restored, &snapshot(cut));
     assert_eq!(Arc::weak_count(&holds), 0);
     assert_values(&mut restored, 0..200, |_| 0);
-    wait_until("removed", || blob_bytes(dir.path()) < 200 * VALUE * 5 / 3);
+    eventually_blocking("removed", || blob_bytes(dir.path()) < 200 * VALUE * 5 / 3);
     drop(store);
     assert_values(&mut open(dir.path()), 0..200, |key| key.min(7));
 }
@@ -81,7 +82,7 @@ fn values_that_are_written_during_a_cut_give_their_room_back_before_it_ends() {
     let _cut = store.cut().unwrap().unwrap();
     for version in 1..4 {
         put(&mut store, 0..100, version);
-        wait_until("swept", || live(&store) < 101 * VALUE && blob_bytes(dir.path()) < 202 * VALUE);
+        eventually_blocking("swept", || live(&store) < 101 * VALUE && blob_bytes(dir.path()) < 202 * VALUE);
     }
 }
 
@@ -94,7 +95,7 @@ fn deleted_values_give_their_room_back_also_after_a_restart() {
     write(&mut store, (10..400u64).map(|key| Command::Delete { key: &key.to_be_bytes() }.encode()));
     drop(store);
     let mut store = open(dir.path());
-    wait_until("removed", || blob_bytes(dir.path()) < 11 * VALUE);
+    eventually_blocking("removed", || blob_bytes(dir.path()) < 11 * VALUE);
     assert!(store.approximate_size().unwrap() < 12 * VALUE);
     assert_values(&mut store, 0..10, |_| 0);
 }
@@ -120,7 +121,7 @@ fn a_restore_gives_the_room_of_the_old_state_back_even_if_the_node_stops() {
             drop(store);
             store = open(dir.path());
         }
-        wait_until("removed", || blob_files(dir.path()).is_disjoint(&old));
+        eventually_blocking("removed", || blob_files(dir.path()).is_disjoint(&old));
         assert_values(&mut store, 0..400, |_| 1);
     }
 }
@@ -135,7 +136,7 @@ fn a_restore_gives_the_room_of_small_values_back() {
     write(&mut source, (0..10).map(small));
     assert!(Usage::of(store.backend.db()).unwrap().tables > MIB);
     restore(&mut store, &snapshot(source.cut().unwrap().unwrap()));
-    wait_until("removed", || Usage::of(store.backend.db()).unwrap().tables < MIB / 10);
+    eventually_blocking("removed", || Usage::of(store.backend.db()).unwrap().tables < MIB / 10);
     assert!(snapshot(store.cut().unwrap().unwrap()) == snapshot(source.cut().unwrap().unwrap()));
 }
 
@@ -144,7 +145,7 @@ fn tiny_files_are_merged() {
     let dir = tempfile::tempdir().unwrap();
     let mut store = open(dir.path());
     (0..10).for_each(|key| put(&mut store, key..=key, 0));
-    wait_until("merged", || blob_files(dir.path()).len() < 4);
+    eventually_blocking("merged", || blob_files(dir.path()).len() < 4);
     assert_values(&mut store, 0..10, |_| 0);
 }
 
@@ -188,7 +189,7 @@ fn after_a_failed_compaction_nothing_more_is_applied() {
         let entries = Segment::pack(store.applied().next(), Term(1), EntryKind::Command, &[b""]).unwrap();
         store.apply(&entries.into(), &mut Replies::new(false)).is_err_and(|error| error.to_string().contains(".blob"))
     };
-    wait_until("it is noticed", &mut fails);
+    eventually_blocking("it is noticed", &mut fails);
     assert!(fails(), "for good");
 }
 
@@ -231,7 +232,7 @@ fn deleted_values_give_their_room_back_at_once_when_the_disk_is_short_of_space()
     assert!(needed >= 20 * VALUE, "{needed}");
     write(&mut store, (0..4u64).map(|key| Command::Delete { key: &key.to_be_bytes() }.encode()));
     store.monitor().set_short_of_space(true);
-    wait_until("freed", || blob_bytes(dir.path()) < 17 * VALUE && store.monitor().needed_bytes() < needed);
+    eventually_blocking("freed", || blob_bytes(dir.path()) < 17 * VALUE && store.monitor().needed_bytes() < needed);
     assert_values(&mut store, 4..20, |_| 0);
 }
 
@@ -263,7 +264,7 @@ fn a_store_whose_files_are_taken_away_fails() {
     let dir = tempfile::tempdir().unwrap();
     let store = open(&dir.path().join("kv"));
     fs::rename(dir.path().join("kv"), dir.path().join("moved")).unwrap();
-    wait_until("noticed", || {
+    eventually_blocking("noticed", || {
         store.monitor().check().is_err_and(|error| error.to_string().contains("deleted or moved"))
     });
 }

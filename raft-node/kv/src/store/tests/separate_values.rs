@@ -4,6 +4,7 @@ use bytes::{Bytes, BytesMut};
 use raft_node_api::StateMachine as _;
 use raft_node_runtime::Raise;
 use rocksdb::perf::{PerfContext, PerfMetric, PerfStatsLevel, set_perf_stats};
+use testkit::eventually_blocking;
 
 use super::revisions::{Node, all, delete, numbered};
 use crate::backend::deleted_keys_passed;
@@ -12,7 +13,6 @@ use crate::commands::{
     Command, Compare, Failure, Field, KeyRange, MAX_TOTAL, MemberEdit, Members, Op, Phase, Put, Query, Range, Relation,
     Txn, TxnReply,
 };
-use crate::db::testing::wait_until;
 use crate::{Answer, Query as NativeQuery, convert_snapshot};
 
 fn upgraded() -> Node {
@@ -216,7 +216,7 @@ fn an_emptied_and_compacted_range_has_no_deleted_keys_left() {
     write(&mut node, Txn::of(delete(KeyRange::prefix(b"q")))).unwrap();
     compact_all(&mut node);
     node.sweep(false);
-    wait_until("a read passes no deleted keys", || {
+    eventually_blocking("a read passes no deleted keys", || {
         let before = deleted_keys_passed();
         assert_eq!(node.read(&Range::of(KeyRange::prefix(b"q"))).unwrap().count, 0);
         deleted_keys_passed() == before
