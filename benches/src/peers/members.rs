@@ -2,11 +2,12 @@
 
 use std::fs::{self, File};
 use std::net::SocketAddr;
+use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
-use xtask_cluster::free_tcp_address;
+use xtask_cluster::{Cluster, free_tcp_address};
 
 use crate::network::Network;
 
@@ -16,12 +17,10 @@ pub(crate) const QUOTA: u64 = 64 << 30;
 
 /// All processes of the cluster. They are killed when this is dropped.
 pub(crate) struct Members {
-    program: PathBuf,
-    dir: PathBuf,
     /// Where each member listens for the others, and for clients.
     addresses: Vec<(SocketAddr, SocketAddr)>,
     network: Network,
-    processes: Vec<Child>,
+    processes: Cluster,
 }
 
 impl Members {
@@ -29,37 +28,29 @@ impl Members {
     ///
     /// All settings but [`QUOTA`] and `more` are etcd's defaults: each write is synced by a majority.
     pub(crate) fn start(program: &Path, dir: &Path, count: usize, network: Network, more: &[&str]) -> Result<Self> {
-        fs::create_dir_all(dir).with_context(|| format!("cannot create {}", dir.display()))?;
+        let processes = Cluster::unconfigured(dir, program)?;
         ensure!(fs::read_dir(dir)?.next().is_none(), "{} is not empty", dir.display());
         let pair = |_| Ok((network.listen(free_tcp_address()?), free_tcp_address()?));
         let addresses = (0..count).map(pair).collect::<Result<_>>()?;
-        let mut members =
-            Members { program: program.into(), dir: dir.into(), addresses, network, processes: Vec::new() };
+        let mut members = Members { addresses, network, processes };
         members.restart(more)?;
         Ok(members)
     }
 
     /// Kills all members, and starts them with their data and with `more` flags.
     pub(crate) fn restart(&mut self, more: &[&str]) -> Result<()> {
-        self.kill();
-        for id in 1..=self.addresses.len() {
-            self.processes.push(self.spawn(id, more)?);
-        }
-        Ok(())
+        self.ids().try_for_each(|id| self.kill_member(id))?;
+        self.ids().try_for_each(|id| self.spawn(id, more))
     }
 
     /// Kills the member `id`, counted from 1. [`check`](Self::check) fails until it is started again.
     pub(crate) fn kill_member(&mut self, id: usize) -> Result<()> {
-        let process = self.process(id)?;
-        process.kill()?;
-        process.wait()?;
-        Ok(())
+        self.processes.kill(id as u64)
     }
 
     /// Starts a member that was killed, with its data.
     pub(crate) fn start_member(&mut self, id: usize) -> Result<()> {
-        *self.process(id)? = self.spawn(id, &[])?;
-        Ok(())
+        self.spawn(id, &[])
     }
 
     /// Removes the data of a member that was killed. Returns its peer URL.
@@ -71,9 +62,8 @@ impl Members {
 
     /// Starts a member that was wiped, and then added to the cluster again. Its log file begins anew.
     pub(crate) fn join_member(&mut self, id: usize) -> Result<()> {
-        File::create(self.log(id))?;
-        *self.process(id)? = self.spawn(id, &["--initial-cluster-state=existing"])?;
-        Ok(())
+        File::create(self.processes.file(id as u64, "log"))?;
+        self.spawn(id, &["--initial-cluster-state=existing"])
     }
 
     /// Whether a member that has [joined](Self::join_member) had its snapshot, and then waited for a timeout.
@@ -81,35 +71,29 @@ impl Members {
     /// A new member proposes its own addresses, and serves once it has applied that entry. If the entry is part of the
     /// snapshot that the member gets, the member misses it, and proposes it again 7 s after its start.
     pub(crate) fn waited_for_timeout(&self, id: usize) -> Result<bool> {
-        Ok(shows_idle_timeout(&fs::read_to_string(self.log(id))?))
+        Ok(shows_idle_timeout(&self.processes.log(id as u64)?))
     }
 
-    fn log(&self, id: usize) -> PathBuf {
-        self.dir.join(format!("member-{id}.log"))
+    fn ids(&self) -> RangeInclusive<usize> {
+        1..=self.addresses.len()
     }
 
     fn data_dir(&self, id: usize) -> PathBuf {
-        self.dir.join(format!("member-{id}.data"))
+        self.processes.file(id as u64, "data")
     }
 
-    fn process(&mut self, id: usize) -> Result<&mut Child> {
-        id.checked_sub(1).and_then(|at| self.processes.get_mut(at)).context("there is no such member")
-    }
-
-    fn spawn(&self, id: usize, more: &[&str]) -> Result<Child> {
+    fn spawn(&mut self, id: usize, more: &[&str]) -> Result<()> {
         let numbered = || (1..).zip(&self.addresses);
         let (_, &(peer, client)) = numbered().find(|(other, _)| *other == id).context("there is no such member")?;
         let initial: Vec<String> =
             numbered().map(|(id, (peer, _))| format!("n{id}=http://{}", self.network.advertised(*peer))).collect();
-        let mut command = xtask_cluster::leashed(&self.program);
+        let mut command = self.processes.logged_command(id as u64)?;
         command.args(flags(id, peer, self.network.advertised(peer), client, &initial.join(","))).args(more);
         command.arg("--data-dir").arg(self.data_dir(id));
-        let log = File::options().create(true).append(true).open(self.log(id))?;
-        command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log);
         without_settings(&mut command);
         // Otherwise a member would use the environment's proxy for peers that are not on the loopback device.
         command.env("NO_PROXY", "*");
-        command.spawn().with_context(|| format!("cannot start {}", self.program.display()))
+        self.processes.spawn(id as u64, &mut command)
     }
 
     /// Where the members listen for clients.
@@ -118,29 +102,16 @@ impl Members {
     }
 
     pub(crate) fn pids(&self) -> Vec<u32> {
-        self.processes.iter().map(Child::id).collect()
+        self.ids().filter_map(|id| self.processes.pid(id as u64)).collect()
     }
 
     /// Fails if a member has ended by itself: figures of such a cluster mean nothing.
     pub(crate) fn check(&mut self) -> Result<()> {
-        for (number, process) in (1..).zip(&mut self.processes) {
-            ensure!(process.try_wait()?.is_none(), "member {number} of etcd ended by itself; see its log");
+        self.processes.reap()?;
+        for id in self.ids() {
+            ensure!(self.processes.pid(id as u64).is_some(), "member {id} of etcd ended by itself; see its log");
         }
         Ok(())
-    }
-
-    fn kill(&mut self) {
-        for mut process in self.processes.drain(..) {
-            // It may have ended by itself.
-            let _ = process.kill();
-            let _ = process.wait();
-        }
-    }
-}
-
-impl Drop for Members {
-    fn drop(&mut self) {
-        self.kill();
     }
 }
 

@@ -74,12 +74,19 @@ pub struct Ended {
 }
 
 impl Cluster {
-    /// Writes `client.toml` and makes the certificates that `dir` does not have yet. Starts nothing.
-    pub fn create(dir: &Path, program: &Path, name: &str, addresses: Addresses) -> Result<Cluster> {
+    /// A cluster without certificates and settings, whose nodes the caller starts with [`spawn`](Self::spawn).
+    pub fn unconfigured(dir: &Path, program: &Path) -> Result<Cluster> {
         fs::create_dir_all(dir).with_context(|| format!("cannot create {}", dir.display()))?;
         let program = program.canonicalize().unwrap_or_else(|_| program.to_owned());
-        let (name, dir) = (name.to_owned(), dir.canonicalize()?);
-        let cluster = Cluster { addresses, name, dir, program, processes: BTreeMap::new() };
+        let dir = dir.canonicalize()?;
+        Ok(Cluster { addresses: Addresses::new(), name: String::new(), dir, program, processes: BTreeMap::new() })
+    }
+
+    /// Writes `client.toml` and makes the certificates that `dir` does not have yet. Starts nothing.
+    pub fn create(dir: &Path, program: &Path, name: &str, addresses: Addresses) -> Result<Cluster> {
+        let mut cluster = Cluster::unconfigured(dir, program)?;
+        cluster.addresses = addresses;
+        name.clone_into(&mut cluster.name);
         cluster.certify("ca", &["ca", "--cluster", &cluster.name])?;
         cluster.certify("client-admin", &["client", "--ca", "certs", "--name", "admin"])?;
         for id in cluster.addresses.keys() {
@@ -149,11 +156,21 @@ impl Cluster {
         if let Some(wrapper) = wrapper {
             command.args(wrapper.get_args()).arg(&self.program);
         }
-        let log = File::options().create(true).append(true).open(self.file(id, "log"));
-        let log = log.with_context(|| format!("cannot write the log of node {id}"))?;
         command.args(["serve", "--config"]).arg(self.file(id, "toml")).env_remove("RUST_LOG");
-        command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(log);
+        command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(self.open_log(id)?);
         Ok(command)
+    }
+
+    /// The program without arguments, [`leashed`], with all its output going to the log of a node.
+    pub fn logged_command(&self, id: u64) -> Result<Command> {
+        let mut command = leashed(&self.program);
+        command.stdin(Stdio::null()).stdout(self.open_log(id)?).stderr(self.open_log(id)?);
+        Ok(command)
+    }
+
+    fn open_log(&self, id: u64) -> Result<File> {
+        let log = File::options().create(true).append(true).open(self.file(id, "log"));
+        log.with_context(|| format!("cannot write the log of node {id}"))
     }
 
     /// Starts `command` as the process of a node that has none.

@@ -112,7 +112,7 @@ impl Run {
             self.notes.borrow_mut().count(kind);
             let is_hit = |from, to| from == victim || to == victim && kind != "cut one way";
             match kind {
-                "kill -9" => self.places.borrow_mut().kill(victim),
+                "kill -9" => self.places.borrow_mut().kill(victim)?,
                 "loss" => self.places.borrow().network.change(is_hit, |policy| policy.loss = 300),
                 _ => self.places.borrow().network.change(is_hit, |policy| policy.cut = true),
             }

@@ -1,14 +1,13 @@
 //! The places at which nodes are started as etcd, and their processes.
 
 use std::collections::BTreeMap;
-use std::fs::{self, File};
+use std::fs;
 use std::net::SocketAddr;
-use std::path::{Path, PathBuf};
-use std::process::{Child, Stdio};
+use std::path::Path;
 
 use anyhow::{Context as _, Result};
 use raft_core::NodeId;
-use xtask_cluster::{free_addresses, free_tcp_address, leashed};
+use xtask_cluster::{Cluster, Ended, free_addresses, free_tcp_address};
 
 use crate::proxy::Network;
 
@@ -25,14 +24,13 @@ pub(super) struct Place {
     pub(super) member: Option<u64>,
     /// The flags for its first start.
     initial: String,
-    process: Option<Child>,
 }
 
+/// Fields are dropped in this order: the processes before the network that they use.
 pub(super) struct Places {
+    processes: Cluster,
     pub(super) all: BTreeMap<NodeId, Place>,
     pub(super) network: Network,
-    dir: PathBuf,
-    program: PathBuf,
     /// Further flags for all.
     more: String,
 }
@@ -51,9 +49,9 @@ impl Places {
         for (number, listen) in addresses {
             let url = format!("http://{}", network.address(number).context("no gate")?);
             let (client, member) = (free_tcp_address()?, (number.0 <= founders).then_some(0));
-            all.insert(number, Place { client, url, listen, member, initial: String::new(), process: None });
+            all.insert(number, Place { client, url, listen, member, initial: String::new() });
         }
-        let mut places = Places { all, network, dir: dir.to_owned(), program: program.to_owned(), more };
+        let mut places = Places { processes: Cluster::unconfigured(dir, program)?, all, network, more };
         let initial = places.initial_cluster();
         places.all.values_mut().for_each(|place| place.initial.clone_from(&initial));
         Ok(places)
@@ -69,14 +67,10 @@ impl Places {
         self.all.get_mut(&number).expect("numbers are taken from the places")
     }
 
-    fn log(&self, number: NodeId) -> PathBuf {
-        self.dir.join(format!("node-{number}.log"))
-    }
-
     /// Empties the disk, for a member that has been added.
     pub(super) fn prepare_for(&mut self, number: NodeId, member: u64) -> Result<()> {
-        self.kill(number);
-        let data = self.dir.join(format!("node-{number}.etcd"));
+        self.kill(number)?;
+        let data = self.processes.file(number.0, "etcd");
         if data.exists() {
             fs::remove_dir_all(data)?;
         }
@@ -85,29 +79,23 @@ impl Places {
         Ok(())
     }
 
-    pub(super) fn kill(&mut self, number: NodeId) {
-        if let Some(mut process) = self.place(number).process.take() {
-            // It may have ended.
-            let _ = process.kill().and_then(|()| process.wait());
-        }
+    pub(super) fn kill(&mut self, number: NodeId) -> Result<()> {
+        self.processes.kill(number.0)
     }
 
     /// Starts every place that was ever used and does not run, as a supervisor would: also with the disk of a removed
     /// member. Returns why processes have ended with an error.
     pub(super) fn supervise(&mut self) -> Result<Vec<String>> {
         let mut failures = Vec::new();
-        for number in self.all.keys().copied().collect::<Vec<_>>() {
-            let log = self.log(number);
-            let place = self.place(number);
-            let ended = place.process.as_mut().map(Child::try_wait).transpose()?;
-            if let Some(Some(status)) = ended.filter(|ended| ended.is_some_and(|status| !status.success())) {
-                let last = fs::read_to_string(log)?.lines().last().unwrap_or_default().to_owned();
-                // It was removed before it had joined.
-                if !last.contains("the cluster has no member at") {
-                    failures.push(format!("node {number} has ended with {status}: {last}"));
-                }
+        for Ended { id, status, log } in self.processes.reap()? {
+            let last = log.lines().last().unwrap_or_default();
+            // A member may have been removed before it had joined.
+            if !status.success() && !last.contains("the cluster has no member at") {
+                failures.push(format!("node {id} has ended with {status}: {last}"));
             }
-            if place.member.is_some() && ended != Some(None) {
+        }
+        for number in self.all.keys().copied().collect::<Vec<_>>() {
+            if self.all[&number].member.is_some() && self.processes.pid(number.0).is_none() {
                 self.start(number)?;
             }
         }
@@ -121,20 +109,12 @@ impl Places {
              --initial-advertise-peer-urls {url} --log-format console {initial} {}",
             self.more
         );
-        let mut command = leashed(&self.program);
-        command.args(flags.split_whitespace()).current_dir(&self.dir).env("RAFT_NODE_PEER_SECRET", SECRET);
+        let mut command = self.processes.logged_command(number.0)?;
+        command.args(flags.split_whitespace()).current_dir(self.processes.dir()).env("RAFT_NODE_PEER_SECRET", SECRET);
         // So a new member needs a snapshot.
         command.envs([("RAFT_NODE_SNAPSHOT_ENTRIES", "300"), ("RAFT_NODE_SNAPSHOT_KEEP_ENTRIES", "50")]);
-        let log = File::options().create(true).append(true).open(self.log(number))?;
-        let process = command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log).spawn()?;
-        self.network.processes.insert(number, process.id());
-        self.place(number).process = Some(process);
+        self.processes.spawn(number.0, &mut command)?;
+        self.network.processes.insert(number, self.processes.pid(number.0).context("the node has no process")?);
         Ok(())
-    }
-}
-
-impl Drop for Places {
-    fn drop(&mut self) {
-        self.all.keys().copied().collect::<Vec<_>>().into_iter().for_each(|number| self.kill(number));
     }
 }

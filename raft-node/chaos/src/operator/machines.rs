@@ -1,14 +1,15 @@
 //! The machines on which nodes are started as etcd: their addresses, processes and files.
 
 use std::collections::BTreeMap;
-use std::fs::{self, File};
+use std::fs;
 use std::net::SocketAddr;
 use std::os::unix::process::ExitStatusExt as _;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, ExitStatus, Stdio};
+use std::process::{Command, ExitStatus};
+use std::time::Duration;
 
 use anyhow::Result;
-use xtask_cluster::{Signal, etcd, free_address, free_tcp_address, leashed};
+use xtask_cluster::{Cluster, Ended, Signal, etcd, free_address, free_tcp_address, leashed};
 
 /// The number of a machine.
 pub(super) type Machine = usize;
@@ -40,12 +41,17 @@ pub(super) struct Exit {
     pub(super) last_line: String,
 }
 
+impl From<Ended> for Exit {
+    fn from(Ended { status, log, .. }: Ended) -> Exit {
+        Exit { status, last_line: log.lines().last().unwrap_or_default().to_owned() }
+    }
+}
+
 /// Dropping it kills the processes.
 pub(super) struct Machines {
     pub(super) clients: BTreeMap<Machine, SocketAddr>,
     pub(super) peer_urls: BTreeMap<Machine, String>,
-    processes: BTreeMap<Machine, Child>,
-    dir: PathBuf,
+    processes: Cluster,
     program: PathBuf,
     /// Further flags for all nodes.
     more: String,
@@ -58,17 +64,13 @@ impl Machines {
             clients.insert(machine, free_tcp_address()?);
             peer_urls.insert(machine, format!("http://{}", free_address()?));
         }
-        let processes = BTreeMap::new();
-        Ok(Machines { clients, peer_urls, processes, dir: dir.to_owned(), program: program.to_owned(), more })
+        let processes = Cluster::unconfigured(dir, program)?;
+        Ok(Machines { clients, peer_urls, processes, program: program.to_owned(), more })
     }
 
     /// The path of the data directory with this number.
     pub(super) fn data(&self, directory: usize) -> PathBuf {
-        self.dir.join(format!("data-{directory}"))
-    }
-
-    fn log(&self, machine: Machine) -> PathBuf {
-        self.dir.join(format!("node-{machine}.log"))
+        self.processes.dir().join(format!("data-{directory}"))
     }
 
     /// The flags that etcd and `etcdutl snapshot restore` have in common.
@@ -99,38 +101,33 @@ impl Machines {
             self.peer_urls[&machine],
             self.more
         );
-        let mut command = leashed(&self.program);
-        command.args(flags.split_whitespace()).current_dir(&self.dir).env("RAFT_NODE_PEER_SECRET", SECRET);
+        let mut command = self.processes.logged_command(machine as u64)?;
+        command.args(flags.split_whitespace()).current_dir(self.processes.dir()).env("RAFT_NODE_PEER_SECRET", SECRET);
         // Logs are compacted early, so that leaders send snapshots, which replace all that the receiver has.
         command.envs([("RAFT_NODE_SNAPSHOT_ENTRIES", "30"), ("RAFT_NODE_SNAPSHOT_KEEP_ENTRIES", "5")]);
         command.env("RAFT_NODE_SNAPSHOT_LAG_BYTES", "0").env_remove("RUST_BACKTRACE");
-        let log = File::options().create(true).append(true).open(self.log(machine))?;
-        self.processes.insert(machine, command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log).spawn()?);
-        Ok(())
+        self.processes.spawn(machine as u64, &mut command)
     }
 
     /// Kills the machine's process. Returns its exit if it had ended by itself before.
     pub(super) fn kill(&mut self, machine: Machine) -> Result<Option<Exit>> {
-        let Some(process) = self.processes.get_mut(&machine) else { return Ok(None) };
-        process.kill()?;
-        process.wait()?;
-        Ok(self.reap(machine)?.filter(|exit| exit.status.signal() != Some(Signal::KILL.as_raw())))
+        let id = machine as u64;
+        if self.processes.pid(id).is_some() {
+            self.processes.signal(id, Signal::KILL)?;
+        }
+        let ended = self.processes.wait(id, Duration::MAX)?;
+        Ok(ended.filter(|ended| ended.status.signal() != Some(Signal::KILL.as_raw())).map(Exit::from))
     }
 
     /// Returns the exit of the machine's process once, if the process has ended.
     pub(super) fn reap(&mut self, machine: Machine) -> Result<Option<Exit>> {
-        let Some(status) = self.processes.get_mut(&machine).map(Child::try_wait).transpose()?.flatten() else {
-            return Ok(None);
-        };
-        self.processes.remove(&machine);
-        let log = fs::read_to_string(self.log(machine))?;
-        Ok(Some(Exit { status, last_line: log.lines().last().unwrap_or_default().to_owned() }))
+        Ok(self.processes.wait(machine as u64, Duration::ZERO)?.map(Exit::from))
     }
 
     /// The command that saves a snapshot of the machine's node.
     pub(super) fn save(&self, machine: Machine, snapshot: &str) -> Result<Command> {
         let mut command = etcd::command("etcdctl")?;
-        command.current_dir(&self.dir).args(["--endpoints", &self.clients[&machine].to_string()]);
+        command.current_dir(self.processes.dir()).args(["--endpoints", &self.clients[&machine].to_string()]);
         command.args(["--dial-timeout=60s", "--command-timeout=60s", "snapshot", "save", snapshot]);
         Ok(command)
     }
@@ -154,17 +151,14 @@ impl Machines {
         founders: &[Machine],
     ) -> Result<Command> {
         let mut command = etcd::command("etcdutl")?;
-        command.current_dir(&self.dir).args(["snapshot", "restore", snapshot, "--initial-cluster-token", snapshot]);
+        command.current_dir(self.processes.dir()).args([
+            "snapshot",
+            "restore",
+            snapshot,
+            "--initial-cluster-token",
+            snapshot,
+        ]);
         command.args(self.member_flags(machine, directory, founders).split_whitespace());
         Ok(command)
-    }
-}
-
-impl Drop for Machines {
-    fn drop(&mut self) {
-        for process in self.processes.values_mut() {
-            // It may have ended.
-            let _ = process.kill().and_then(|()| process.wait());
-        }
     }
 }
