@@ -221,17 +221,4 @@ mod tests {
         });
         assert_eq!(calls.into_inner(), 1);
     }
-
-    #[test]
-    fn etcd_serves_until_it_is_dropped() {
-        let dir = tempfile::tempdir().unwrap();
-        let error = Etcd::start(dir.path(), &["--election-timeout", "1"]).err().unwrap();
-        assert!(format!("{error:#}").contains("--election-timeout"), "{error:#}");
-        let etcd = Etcd::start(dir.path(), &[]).unwrap();
-        let address = etcd.address();
-        let put = ["--endpoints", &address.to_string(), "--command-timeout=60s", "--dial-timeout=60s", "put", "a", "1"];
-        assert_eq!(output(command("etcdctl").unwrap().args(put)).unwrap(), "OK\n");
-        drop(etcd);
-        assert!(TcpStream::connect(address).is_err());
-    }
 }

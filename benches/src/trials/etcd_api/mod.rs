@@ -4,6 +4,8 @@
 //! make a round, `gauge` measures it, and `report` compares. `upkeep` measures disk space, restarts, backups and new members.
 
 mod client;
+#[cfg(test)]
+mod full;
 mod gauge;
 mod loads;
 mod page_cache;
@@ -118,34 +120,4 @@ async fn measure(
         note("rejected and repeated: an election".to_owned());
     }
     bail!("an election in each of {} attempts", ATTEMPTS + 1)
-}
-
-#[cfg(test)]
-mod tests {
-    use clap::{Parser as _, ValueEnum as _};
-
-    use super::*;
-    use crate::trials::Trial;
-
-    #[test]
-    fn etcd_passes_the_checks_of_every_load() {
-        let line = "raft-load etcd-api --program none --dir none --seconds 0.1 --rate 100";
-        let crate::Cli::Trial(Trial::EtcdApi(args)) = crate::Cli::parse_from(line.split(' ')) else { panic!("{line}") };
-        let dir = tempfile::tempdir().unwrap();
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-        tokio::task::LocalSet::new().block_on(&runtime, async {
-            let mut side = Side::etcd(&etcd::program(None).unwrap(), dir.path(), 1100).await.unwrap();
-            let (pids, before) = (side.pids(), side.client(None, 0).await.unwrap().revision().await.unwrap());
-            for &load in EtcdLoad::value_variants() {
-                let found = measure(&args, &mut side, (load, 0), &pids, |note| eprintln!("{note}")).await.unwrap();
-                assert!(!found.errors.contains_key(client::WRONG), "{load:?}: {found:?}");
-                // On a slow machine the other loads may finish nothing in the measured time.
-                assert!(load != EtcdLoad::List || found.operations >= 3, "{found:?}");
-            }
-            let client = side.client(None, 0).await.unwrap();
-            assert!(client.revision().await.unwrap() > before + 256);
-            // The values are no longer the first ones.
-            assert_eq!(client.list(0..1100).await, None);
-        });
-    }
 }

@@ -27,7 +27,7 @@ use crate::turns;
 const ATTEMPTS: u32 = 12;
 
 #[derive(Clone, Copy)]
-enum Cost {
+pub(super) enum Cost {
     Disk,
     Restart,
     Backup,
@@ -61,7 +61,7 @@ impl Cost {
     }
 
     /// `None` if the measurement must be made again.
-    async fn measure(self, side: &mut Side) -> Result<Option<f64>> {
+    pub(super) async fn measure(self, side: &mut Side) -> Result<Option<f64>> {
         Ok(match self {
             Cost::Disk => Some(disk_bytes(side.dir())? as f64 / NODES as f64 / 1e6),
             Cost::Restart => Some(side.restart_follower().await?.as_secs_f64()),
@@ -152,22 +152,6 @@ pub(super) fn table(keys: &str, outcome: &Outcome) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::peers::etcd;
-
-    #[test]
-    fn etcd_is_restarted_backed_up_and_given_a_new_member() {
-        let dir = tempfile::tempdir().unwrap();
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-        tokio::task::LocalSet::new().block_on(&runtime, async {
-            let mut side = Side::etcd(&etcd::program(None).unwrap(), dir.path(), 1100).await.unwrap();
-            assert!(Cost::Disk.measure(&mut side).await.unwrap().unwrap() > 1.1, "the values alone have 1.1 MB");
-            for cost in [Cost::Restart, Cost::Backup, Cost::NewMember] {
-                cost.measure(&mut side).await.unwrap();
-            }
-            // The list asks each member for a page.
-            assert!(side.client(None, 0).await.unwrap().list(0..1100).await.is_some());
-        });
-    }
 
     #[test]
     fn a_cost_with_one_sample_has_no_interval() {

@@ -1,5 +1,7 @@
 //! Shell commands take the place of the nodes here. The tests of `raft-node` run the real program.
 
+mod full;
+
 use super::*;
 
 const LONG: Duration = Duration::from_secs(30);
