@@ -9,8 +9,8 @@ use rustix::process::Signal;
 use testkit::files::named;
 use testkit::{Cluster, Run as _, Shell, eventually};
 
-#[test]
-fn serve_names_what_is_wrong_with_its_settings() {
+#[tokio::test]
+async fn serve_names_what_is_wrong_with_its_settings() {
     let cluster = Cluster::prepare(2, "");
     let node = NodeId(1);
     let refused = |flags: &str, words: &str| {
@@ -29,8 +29,8 @@ fn serve_names_what_is_wrong_with_its_settings() {
     refused("", "unknown field `election_timeout`").assert_says(1, "node-1.toml");
 }
 
-#[test]
-fn a_client_needs_a_certificate_of_its_own() {
+#[tokio::test]
+async fn a_client_needs_a_certificate_of_its_own() {
     let cluster = Cluster::prepare(1, "");
     let file = cluster.dir().join("client.toml");
     let text = fs::read_to_string(&file).expect("readable");

@@ -60,8 +60,8 @@ async fn members_that_the_configuration_does_not_name_are_found() {
 ///
 /// The time for each attempt to reach a node must stay bounded. If it grew without end, the client would panic after
 /// two seconds.
-#[test]
-fn names_that_nobody_knows_are_an_error() {
+#[tokio::test]
+async fn names_that_nobody_knows_are_an_error() {
     let cluster = Cluster::prepare(1, "");
     let get = cluster.run("RAFT_CLIENT_NODES=1=no-such-host.invalid:7401 get k --timeout 3s").assert_code(4);
     assert!(!get.stderr.contains("panicked"), "{get:?}");
