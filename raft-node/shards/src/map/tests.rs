@@ -201,8 +201,8 @@ fn a_generation_that_has_never_served_remembers_the_one_that_has() {
 
 #[test]
 fn the_map_has_limits() {
-    let mut map = with_nodes(MAX_NODES as u64);
-    assert_eq!(map.apply(register(5000, None)), Err(MapError::Full));
+    assert_eq!(with_nodes(MAX_NODES as u64).apply(register(5000, None)), Err(MapError::Full));
+    let mut map = with_nodes(1);
     let mut create = |shard| map.apply(Command::Create { shard: ShardId(shard), nodes: ids(&[1]) });
     (0..MAX_SHARDS as u32).for_each(|shard| create(shard).unwrap());
     assert_eq!(create(u32::MAX), Err(MapError::Full));

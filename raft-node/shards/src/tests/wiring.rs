@@ -4,6 +4,7 @@ use raft_node_api::protocol::MemberChange;
 use raft_node_client::Error;
 use raft_node_replica::Call;
 use raft_node_runtime::StartError;
+use testkit::apps::Notes;
 
 use super::*;
 
@@ -69,25 +70,21 @@ async fn a_remote_has_rights_in_each_shard_and_never_writes_the_map() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_restored_shard_serves_only_with_all_its_copies() {
+async fn a_backup_is_restored_by_its_own_application_and_refused_by_another() {
     let dir = tempfile::tempdir().unwrap();
-    let backup = dir.path().join("backup");
-    let former = start(1).await;
-    let only = node(&former, NodeId(1));
+    let former = start_with(1, |_| Shards::builder(|_| Notes::default()).timeout(TIMEOUT)).await;
+    node(&former, NodeId(1)).create(SHARD, 1).await.unwrap();
+    node(&former, NodeId(1)).back_up(dir.path().join("notes")).await.unwrap();
+
+    let cluster = start(1).await;
+    let only = node(&cluster, NodeId(1));
+    assert_refused(only.restore(dir.path().join("notes")).await, "this program cannot read");
     only.create(SHARD, 1).await.unwrap();
     assert_eq!(only.shard(SHARD).submit(5).await, Ok(5));
-    only.back_up(&backup).await.unwrap();
+    only.back_up(dir.path().join("counters")).await.unwrap();
 
-    let mut cluster = start(3).await;
-    cluster.crash(NodeId(3)).await.unwrap();
-    let first = node(&cluster, NodeId(1));
-    let restoring = first.clone();
-    let restored = tokio::spawn(async move { restoring.restore_with_copies(backup, 3).await });
-    eventually("the first copy runs", async || first.host.copies.get(SHARD).is_some()).await;
-    assert!(first.local(SHARD).is_none() && !restored.is_finished());
-
-    cluster.restart(NodeId(3)).await.unwrap();
-    restored.await.unwrap().unwrap();
-    assert_eq!(first.placement().await.unwrap().shards[&SHARD].voters.len(), 3);
-    assert_eq!(first.shard(SHARD).submit(1).await, Ok(6));
+    let new = start(1).await;
+    let restored = node(&new, NodeId(1));
+    restored.restore(dir.path().join("counters")).await.unwrap();
+    assert_eq!(restored.shard(SHARD).query(()).await, Ok(5));
 }

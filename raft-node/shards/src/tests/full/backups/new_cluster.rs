@@ -2,8 +2,6 @@
 
 use std::fs;
 
-use testkit::apps::Notes;
-
 use crate::placement::MAX_MOVES;
 use crate::tests::*;
 
@@ -91,15 +89,25 @@ async fn a_restore_is_finished_after_a_crash_of_its_node() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_backup_of_another_application_is_refused_and_changes_nothing() {
+async fn a_restored_shard_serves_only_with_all_its_copies() {
     let dir = tempfile::tempdir().unwrap();
-    let former = start_with(1, |_| Shards::builder(|_| Notes::default()).timeout(TIMEOUT)).await;
-    node(&former, NodeId(1)).create(SHARD, 1).await.unwrap();
-    node(&former, NodeId(1)).back_up(dir.path().join("notes")).await.unwrap();
-
-    let cluster = start(1).await;
-    let only = node(&cluster, NodeId(1));
-    assert_refused(only.restore(dir.path().join("notes")).await, "this program cannot read");
+    let backup = dir.path().join("backup");
+    let former = start(1).await;
+    let only = node(&former, NodeId(1));
     only.create(SHARD, 1).await.unwrap();
-    only.back_up(dir.path().join("counters")).await.unwrap();
+    assert_eq!(only.shard(SHARD).submit(5).await, Ok(5));
+    only.back_up(&backup).await.unwrap();
+
+    let mut cluster = start(3).await;
+    cluster.crash(NodeId(3)).await.unwrap();
+    let first = node(&cluster, NodeId(1));
+    let restoring = first.clone();
+    let restored = tokio::spawn(async move { restoring.restore_with_copies(backup, 3).await });
+    eventually("the first copy runs", async || first.host.copies.get(SHARD).is_some()).await;
+    assert!(first.local(SHARD).is_none() && !restored.is_finished());
+
+    cluster.restart(NodeId(3)).await.unwrap();
+    restored.await.unwrap().unwrap();
+    assert_eq!(first.placement().await.unwrap().shards[&SHARD].voters.len(), 3);
+    assert_eq!(first.shard(SHARD).submit(1).await, Ok(6));
 }

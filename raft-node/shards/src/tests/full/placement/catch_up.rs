@@ -5,13 +5,13 @@ use testkit::apps::{Notes, keep_no_entries};
 use super::*;
 
 /// Few enough that a limit on the number of missing entries would let a copy vote without any.
-const COMMANDS: usize = 48;
+const COMMANDS: usize = 16;
 const COMMAND_BYTES: usize = 1 << 20;
 
 /// Drains a node of a large shard, and moves the copy back. The other two copies could commit each move alone.
 async fn move_a_large_shard(is_compacted: bool) {
     let builder = move |_| {
-        let builder = Shards::builder(|_| Notes::default()).timeout(5 * TIMEOUT);
+        let builder = Shards::builder(|_| Notes::default()).timeout(TIMEOUT);
         if is_compacted { builder.snapshot_policy(keep_no_entries()) } else { builder }
     };
     let cluster = start_with(4, builder).await;

@@ -201,6 +201,10 @@ async fn a_shard_whose_command_has_stopped_all_copies_begins_empty_on_request() 
     assert_refused(first.begin_empty(ShardId(1), 2).await, "there is no shard 1");
     let poisoned = first.shard(SHARD);
     let submitted = tokio::spawn(async move { poisoned.submit(POISON).await });
+    // Just after the start, a node may also report no majority because it has old news of the other.
+    let has_failed =
+        |id| node(&cluster, id).troubles().iter().any(|(_, trouble)| matches!(trouble, Trouble::Failed(_)));
+    eventually("a copy fails", async || has_failed(NodeId(1)) || has_failed(NodeId(2))).await;
     reports(&first, |trouble| matches!(trouble, Trouble::NoMajority { .. })).await;
     // It would repeat the command in the new generation.
     submitted.abort();
