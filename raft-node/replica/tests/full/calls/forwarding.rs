@@ -3,6 +3,7 @@
 use std::assert_matches;
 use std::time::Duration;
 
+use futures_util::future::join_all;
 use raft_core::NodeId;
 use raft_net::NetSettings;
 use raft_node_api::protocol::{Request, Response};
@@ -43,7 +44,7 @@ async fn a_leader_that_takes_no_forwarded_requests_is_named() {
 async fn with_a_lost_reply(
     cluster: &TestCluster<Gated>,
     gates: &Gates,
-    meanwhile: impl AsyncFnOnce(&Raft),
+    meanwhile: impl AsyncFnOnce(),
 ) -> Result<u64, ReplicaError> {
     let follower = cluster.follower().await.unwrap();
     let closed = gates.apply.closed();
@@ -52,7 +53,7 @@ async fn with_a_lost_reply(
         cluster.isolate(follower.id());
         drop(closed);
         sees(&follower, |view| view.leader.is_none()).await;
-        meanwhile(cluster.leader().await.unwrap().raft()).await;
+        meanwhile().await;
         cluster.reconnect(follower.id());
     };
     tokio::join!(follower.submit(1), lose).0
@@ -64,7 +65,7 @@ async fn a_command_whose_reply_is_lost_is_applied_once_also_if_its_session_expir
     let gates = app.gates.clone();
     let builder = move |_| Replica::builder(app.clone()).timeout(Duration::from_mins(3));
     let cluster = TestCluster::start_with(3, builder).await.unwrap();
-    assert_eq!(with_a_lost_reply(&cluster, &gates, async |_| {}).await, Ok(1));
+    assert_eq!(with_a_lost_reply(&cluster, &gates, async || {}).await, Ok(1));
     for id in 1..=3 {
         assert_eq!(cluster.node(NodeId(id)).unwrap().submit(1).await, Ok(1 + id));
     }
@@ -72,13 +73,16 @@ async fn a_command_whose_reply_is_lost_is_applied_once_also_if_its_session_expir
         assert_eq!(cluster.node(NodeId(id)).unwrap().read(|state| state.sum).await, Ok(4));
     }
 
-    let expire = async |leader: &Raft| {
-        let mut others = tokio::task::JoinSet::new();
-        for _ in 0..SessionLimits::default().sessions {
-            let leader = leader.clone();
-            others.spawn(async move { Session::open(&leader).await.unwrap() });
-        }
-        others.join_all().await;
+    let expire = async || {
+        let mut missing = SessionLimits::default().sessions;
+        // On a busy machine the leader may change meanwhile.
+        eventually("other sessions take all places", async || {
+            let leader = cluster.leader().await.unwrap();
+            let opened = join_all((0..missing).map(|_| Session::open(leader.raft()))).await;
+            missing -= opened.iter().flatten().count();
+            missing == 0
+        })
+        .await;
     };
     let outcome = with_a_lost_reply(&cluster, &gates, expire).await;
     assert_matches!(outcome, Err(ReplicaError::OutcomeUnknown(why)) if why.contains("expired"));
