@@ -32,7 +32,7 @@ async fn the_program_verifies_a_replica_and_refuses_the_commands_of_the_store() 
     let one = start(&files, 1, Gated::default()).await;
     let two = start(&files, 2, Gated::default()).await;
     one.submit(1).await.unwrap();
-    for command in ["status", "snapshot", "verify"] {
+    for command in ["status", "verify"] {
         run(&files, command).await.assert_code(0);
     }
     let last = one.raft().status().await.unwrap().last_log;
@@ -47,10 +47,12 @@ async fn the_program_verifies_a_replica_and_refuses_the_commands_of_the_store() 
     }
     assert_eq!(one.raft().status().await.unwrap().last_log, last);
 
+    // Without a snapshot, node 2 replays its log onto another initial state.
     two.shutdown().await.unwrap();
     let two = start(&files, 2, Gated { sum: 7, ..Gated::default() }).await;
     two.ready().await.unwrap();
     run(&files, "verify").await.assert_says(1, "node 1 against node 2");
+    run(&files, "snapshot").await.assert_code(0);
     one.shutdown().await.unwrap();
     two.shutdown().await.unwrap();
 
