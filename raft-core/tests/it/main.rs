@@ -1,7 +1,5 @@
 //! Tests of the core from outside.
 
-#[path = "../../examples/counter.rs"]
-mod counter;
 mod disks;
 mod elections;
 mod full;

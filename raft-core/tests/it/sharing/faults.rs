@@ -90,7 +90,7 @@ impl Run {
     }
 }
 
-pub(crate) fn run_first(seeds: u64) {
+pub(super) fn run_first(seeds: u64) {
     for seed in 0..seeds {
         let outcome = catch_unwind(|| {
             let mut run = Run::new(seed);

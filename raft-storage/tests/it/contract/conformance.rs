@@ -1,5 +1,7 @@
 //! All stores pass the conformance suite.
 
+mod full;
+
 use raft_core::{GroupId, NodeId, Write};
 use raft_storage::{
     JournalOptions, JournalStorage, MemoryReader, MemoryStorage, Options, RecoveredLog, RocksStorage, Storage,
@@ -144,11 +146,6 @@ fn the_rocksdb_store_conforms() {
     conformance::run(&mut OnRocks::with(|_| ()));
 }
 
-#[test]
-fn the_rocksdb_store_conforms_with_tiny_records() {
-    conformance::run(&mut OnRocks::with(|options| options.max_record_bytes = 40));
-}
-
 /// As `OnRocks`, for the journal.
 struct InJournal {
     options: JournalOptions,
@@ -189,9 +186,4 @@ impl conformance::Factory for InJournal {
 #[test]
 fn the_journal_conforms() {
     conformance::run(&mut InJournal::with(64 << 20));
-}
-
-#[test]
-fn the_journal_conforms_with_tiny_segments() {
-    conformance::run(&mut InJournal::with(1));
 }

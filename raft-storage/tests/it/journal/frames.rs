@@ -117,21 +117,6 @@ fn assert_refused_for_a_bit(dir: &Path, path: &Path, image: &[u8]) {
     assert!(fs::read(path).unwrap() == image, "the file is left as it is");
 }
 
-/// The last frame was acknowledged, and may hold a vote. That goes for a frame of any size, wherever it lies in its
-/// sectors, and however little of it is not zero.
-#[test]
-fn a_flipped_bit_in_the_last_frame_is_refused() {
-    let hard_state = Some(HardState { current_term: Term(2), voted_for: Some(NodeId(1)) });
-    let votes = (0..512).step_by(24).map(|before| (before, Write { hard_state, ..append(2, 2, &[]).1 }));
-    for (before, last) in votes.chain([(0, append(2, 1, &[&vec![7; 5 << 20]]).1)]) {
-        let dir = tempfile::tempdir().unwrap();
-        let (path, mut image) = ending_with(dir.path(), before, last);
-        let last = image.iter_mut().rfind(|byte| **byte != 0).unwrap();
-        *last &= *last - 1;
-        assert_refused_for_a_bit(dir.path(), &path, &image);
-    }
-}
-
 /// Frames and entries have the same kind of checksum. If the lost sectors change it as one bit of the same entry would,
 /// both pass once that bit is flipped, and the entry has wrong bytes.
 #[test]

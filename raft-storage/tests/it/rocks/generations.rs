@@ -130,31 +130,3 @@ fn no_file_is_rewritten_while_the_logs_grow() {
     assert!(seen.keys().all(|name| files.contains_key(name)), "{seen:?}\n{files:?}");
     logs.kill();
 }
-
-#[test]
-fn a_group_with_a_few_bytes_in_every_file_keeps_neither_their_room_nor_their_number() {
-    let mut logs = Logs::new();
-    for round in 0..400 {
-        logs.round();
-        logs.compact(1 + round % GROUPS, 3, false);
-    }
-    // A hundred buffers were written.
-    logs.await_files(35, 14);
-    logs.kill();
-}
-
-#[test]
-fn deleted_groups_leave_the_disk_without_further_writes() {
-    for is_killed in [false, true] {
-        let mut logs = Logs::new();
-        (0..160).for_each(|_| logs.round());
-        for group in (1..=GROUPS).map(GroupId) {
-            assert!(logs.rocks.delete(group).unwrap() && logs.memory.delete(group).unwrap());
-        }
-        if is_killed {
-            logs.kill();
-        }
-        logs.await_files(usize::MAX, 8);
-        logs.kill();
-    }
-}

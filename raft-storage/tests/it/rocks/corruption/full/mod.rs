@@ -122,3 +122,70 @@ fn a_flipped_bit_in_any_file_is_refused_or_does_no_harm() {
         assert!(refused.get(kind).is_some_and(|(_, failed)| *failed > 5), "no damage to {kind}: {refused:?}");
     }
 }
+
+/// Writes that move the start of the log, each with entries and a term of its own; some begin the log anew. A crash leaves all of a write or
+/// nothing of it.
+#[test]
+fn the_start_is_durable_with_the_rest_of_its_write() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut storage = open(dir.path()).unwrap();
+    let wal = wal(dir.path());
+    let mut states = vec![(RecoveredLog::default(), fs::metadata(&wal).unwrap().len())];
+    for term in 1..=14u64 {
+        let recovered = storage.recover(GROUP).unwrap();
+        let last = match term % 3 {
+            0 => LogId::new(Term(term), recovered.last_index + term),
+            _ => recovered.last(),
+        };
+        // One write in three does not move the start, one moves it to the last entry, and one begins the log anew.
+        let (group, mut write) = append(last.index.0 + 1, term, &[&[7; 90], b"two", b"three"]);
+        if term % 3 != 1 {
+            write.log_start = Some(SnapshotMeta { last, membership: Membership::of_voters([NodeId(term)]) });
+        }
+        storage.write(&[(group, write)]).unwrap();
+        states.push((storage.recover(GROUP).unwrap(), fs::metadata(&wal).unwrap().len()));
+    }
+    drop(storage);
+    forget_mark(dir.path());
+    let bytes = fs::read(&wal).unwrap();
+    let (begin, end) = (states[0].1, states[14].1);
+    for cut in (begin..=end).step_by(19).chain(states.iter().map(|(_, len)| *len)) {
+        let copy = tempfile::tempdir().unwrap();
+        copy_dir(dir.path(), copy.path());
+        fs::write(copy.path().join(wal.file_name().unwrap()), &bytes[..cut as usize]).unwrap();
+        let expected = &states.iter().rev().find(|(_, len)| *len <= cut).unwrap().0;
+        assert_eq!(open(copy.path()).unwrap().recover(GROUP).unwrap(), *expected, "cut at {cut}");
+    }
+}
+
+/// A power failure left the write-ahead log with its new length, but without some of the pages of the last write.
+#[test]
+fn a_last_write_of_which_pages_never_arrived_is_gone_and_nothing_else() {
+    let dir = tempfile::tempdir().unwrap();
+    let states = history(dir.path());
+    let mut storage = open(dir.path()).unwrap();
+    let last = states[12].0.len() as u64;
+    storage.write(&[append(last + 1, 13, &[b"durable"])]).unwrap();
+    let begin = fs::metadata(wal(dir.path())).unwrap().len() as usize;
+    storage.write(&[append(last + 2, 13, &[&vec![7; 50_000]])]).unwrap();
+    drop(storage);
+    forget_mark(dir.path());
+    let bytes = fs::read(wal(dir.path())).unwrap();
+    let pages = (begin / 4096..bytes.len().div_ceil(4096)).map(|page| page * 4096);
+    // One sector of it, one page, or all from there on.
+    let part = |page: usize, length: usize| page..(page + length).min(bytes.len());
+    for missing in pages.flat_map(|page| [part(page, 512), part(page, 4096), page..bytes.len()]) {
+        if missing.end <= begin {
+            continue;
+        }
+        let copy = tempfile::tempdir().unwrap();
+        copy_dir(dir.path(), copy.path());
+        let mut torn = bytes.clone();
+        torn[missing.start.max(begin)..missing.end].fill(0);
+        fs::write(wal(copy.path()), &torn).unwrap();
+        for time in ["first", "second"] {
+            let mut storage = open(copy.path()).unwrap();
+            assert_eq!(storage.recover(GROUP).unwrap().last_index.0, last + 1, "{missing:?}, {time} start");
+        }
+    }
+}

@@ -1,4 +1,4 @@
-//! Many rounds of writes, with crashes or with a reader beside them.
+//! Many rounds of writes: the space that they leave, crashes, and a reader beside them.
 
 use super::*;
 
@@ -67,4 +67,32 @@ fn a_reader_does_not_go_on_into_a_log_that_has_begun_anew() {
         logs.write(&[(group, Write { log_start, ..write })]);
     };
     read_beside(write, |terms| assert!(terms.len() <= 1, "{terms:?}"));
+}
+
+#[test]
+fn a_group_with_a_few_bytes_in_every_file_keeps_neither_their_room_nor_their_number() {
+    let mut logs = Logs::new();
+    for round in 0..400 {
+        logs.round();
+        logs.compact(1 + round % GROUPS, 3, false);
+    }
+    // A hundred buffers were written.
+    logs.await_files(35, 14);
+    logs.kill();
+}
+
+#[test]
+fn deleted_groups_leave_the_disk_without_further_writes() {
+    for is_killed in [false, true] {
+        let mut logs = Logs::new();
+        (0..160).for_each(|_| logs.round());
+        for group in (1..=GROUPS).map(GroupId) {
+            assert!(logs.rocks.delete(group).unwrap() && logs.memory.delete(group).unwrap());
+        }
+        if is_killed {
+            logs.kill();
+        }
+        logs.await_files(usize::MAX, 8);
+        logs.kill();
+    }
 }
