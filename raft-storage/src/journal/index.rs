@@ -376,7 +376,7 @@ mod tests {
         assert_eq!(indices(&index, 1, 99), [1, 2, 3, 4, 5, 6, 7]);
         index.begin_after(GROUP, LogIndex(3), false).unwrap();
         assert_eq!(indices(&index, 4, 99), [4, 5, 6, 7]);
-        assert_eq!(indices(&index, 3, 99), []);
+        assert_eq!(indices(&index, 3, 99), [0; 0]);
         assert!(index.retire(2).is_empty());
         index.begin_after(GROUP, LogIndex(4), false).unwrap();
         assert_eq!(index.retire(2).iter().map(|file| file.number).collect::<Vec<_>>(), [1]);
