@@ -12,14 +12,14 @@ use testkit::{Cluster, eventually, has_status};
 
 use super::{KEEPS_NO_LOG, does_not_start, stops_for_good};
 
-/// Three nodes with `keys` values in their files and in a snapshot, and a fourth that is yet to be added.
-async fn filled(keys: u32) -> Cluster {
+/// Three nodes with 3 MB of values in their files and in a snapshot, and a fourth that is yet to be added.
+async fn filled() -> Cluster {
     let mut cluster = Cluster::prepare_to_grow(3, 4, KEEPS_NO_LOG);
     cluster.set(NodeId(1), "repair = false");
     (1..=3).for_each(|id| cluster.spawn(NodeId(id)));
     cluster.leader().await;
     let client = cluster.client();
-    for key in 0..keys {
+    for key in 0..1000u32 {
         client.put(&key.to_be_bytes(), &noise(3000)).await.unwrap();
     }
     client.close().await;
@@ -36,11 +36,12 @@ async fn add_a_node_through_the_first(cluster: &mut Cluster) {
 
 #[tokio::test]
 async fn a_leader_that_finds_its_store_damaged_stops_and_another_sends_the_snapshot() {
-    let (mut cluster, id) = (filled(40).await, NodeId(1));
+    let (mut cluster, id) = (filled().await, NodeId(1));
     assert!(cluster.terminate(id).success());
     let data = cluster.file(id, "data");
     fs::remove_dir_all(data.join("snapshots")).unwrap();
-    flip_a_bit(&largest(&data.join("kv"), ".sst"), |size| size / 2);
+    // Near the end: the node slowly counts its keys, and must not get there before it leads.
+    flip_a_bit(&largest(&data.join("kv"), ".sst"), |size| size / 10 * 9);
     cluster.restart(id).await;
     add_a_node_through_the_first(&mut cluster).await;
     stops_for_good(&mut cluster, id, "Corruption");
@@ -48,7 +49,7 @@ async fn a_leader_that_finds_its_store_damaged_stops_and_another_sends_the_snaps
 
 #[tokio::test]
 async fn a_leader_that_finds_its_snapshot_damaged_stops() {
-    let (mut cluster, id) = (filled(1000).await, NodeId(1));
+    let (mut cluster, id) = (filled().await, NodeId(1));
     let snapshot = largest(&cluster.file(id, "data").join("snapshots"), "snapshot-");
     flip_a_bit(&snapshot, |_| 100_000);
     add_a_node_through_the_first(&mut cluster).await;
@@ -205,7 +206,12 @@ async fn is_contradicted(is_flushed: bool) {
     copy(&data, &old);
     cluster.restart(third).await;
     cluster.leader().await;
-    let index = cluster.client().put(b"owner", b"alice").await.unwrap();
+    // The others will begin a new term at each index. The later the write, the less likely that its term is theirs.
+    let client = cluster.client();
+    for _ in 0..2 {
+        client.put(b"filler", b"").await.unwrap();
+    }
+    let index = client.put(b"owner", b"alice").await.unwrap();
     if is_flushed {
         cluster.run("snapshot --node 1").assert_code(0);
     }

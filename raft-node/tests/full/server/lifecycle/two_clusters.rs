@@ -57,6 +57,7 @@ async fn a_client_follows_a_restore_but_not_a_cluster_that_began_anew() {
     cluster.kill(id);
     cluster.wipe(id);
     cluster.restart(id).await;
+    cluster.leader().await;
     cluster.client().put(b"k", b"empty").await.expect("written");
     let refused = value(&client).await.expect_err("it is another cluster").to_string();
     assert_eq!(refused.matches("founding id").count(), 2, "{refused}");

@@ -47,7 +47,7 @@ async fn a_learner_gets_everything_and_its_vote_is_not_needed() {
     let client = cluster.client();
     client.put(b"k", b"1").await.expect("written");
     let add = format!("member add 2 {} --learner", cluster.address(NodeId(2)));
-    cluster.run(&add).assert_says(1, "start it first");
+    cluster.run(&add).assert_says(4, "start it first");
     cluster.restart(NodeId(2)).await;
     cluster.run(&add).assert_says(0, "learner");
     catches_up(&client, NodeId(2)).await;

@@ -28,7 +28,8 @@ fn start_load(cluster: &Cluster, sessions: bool) -> Load<Action> {
 
 #[tokio::test]
 async fn leadership_moves_under_load_and_no_write_fails() {
-    let cluster = Cluster::start(3).await;
+    // A target that campaigns after the transfer has timed out would leave writes in doubt.
+    let cluster = Cluster::start_with(3, "[raft]\nelection_timeout_ms = 2000\n").await;
     let mut load = start_load(&cluster, false);
     load.progress(WRITERS).await;
     let admin = cluster.client();
