@@ -33,7 +33,7 @@ const STEPS: &[Step] = &[
     ("documentation", documentation),
     ("licences and bans", deny),
     ("mutants apply", || passed(mutants::check())),
-    ("tests", || passed(test::run(&test::Args::default()))),
+    ("tests", || passed(test::run(&test::Args::full()))),
     ("exploration", || passed(explore::short())),
 ];
 

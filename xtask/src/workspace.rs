@@ -1,5 +1,6 @@
 //! Where things are, and how to call cargo.
 
+use std::ffi::OsStr;
 use std::fs::{self, File, TryLockError};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
@@ -68,10 +69,14 @@ pub(crate) fn compiler(named: &str) -> Command {
     command
 }
 
-/// `cargo` in the root of the workspace, without what `cargo run` adds to the environment of this program: a build script that
-/// looks at such a variable would run again whenever cargo is called through xtask and again when it is called directly.
+/// `cargo`, [in the root](in_root) of the workspace.
 pub(crate) fn cargo() -> Command {
-    let program = std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
+    in_root(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()))
+}
+
+/// A program in the root of the workspace, without what `cargo run` adds to the environment of this program: a build script that
+/// looks at such a variable would run again whenever cargo is called through xtask and again when it is called directly.
+pub(crate) fn in_root(program: impl AsRef<OsStr>) -> Command {
     let mut command = Command::new(program);
     command.current_dir(root());
     for (name, _) in std::env::vars_os() {

@@ -1,4 +1,4 @@
-//! Chromium and promtool, for the tests in `raft-node/tests/monitoring`. No build needs them, and they are large.
+//! Chromium and promtool, for the tests in `raft-node/tests/full/monitoring`. No build needs them, and they are large.
 
 use std::fs;
 use std::process::Command;
