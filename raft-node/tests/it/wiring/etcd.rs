@@ -163,7 +163,8 @@ async fn a_user_that_has_logged_in_needs_the_right_to_the_whole_range_of_a_watch
 #[tokio::test]
 async fn a_member_in_etcd_mode_serves_as_soon_as_its_log_says_so() {
     let (mut cluster, [member]) = Cluster::prepare_members();
-    cluster.spawn_member(member, "--log-format console");
+    // With a secret for peers, it would first listen 5 s for former members.
+    cluster.spawn_command(member.node, &mut cluster.command(&format!("etcd {}", member.flags("--log-format console"))));
     cluster.prints(member.node, "ready to serve client requests").await;
     assert_eq!(member.api().put("a", "").await.unwrap(), 2);
 }

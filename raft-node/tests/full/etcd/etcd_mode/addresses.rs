@@ -6,14 +6,14 @@ use testkit::Run as _;
 use testkit::etcd::{Api, Http};
 
 use super::ca::{Authority, BOTH};
-use super::members;
+use super::{members, start_alone};
 
 #[tokio::test]
 async fn urls_that_overlap_are_all_served_and_the_wildcard_takes_ipv6() {
     let (mut cluster, [member]) = members();
     let both = |address: SocketAddr| format!("http://{address},http://0.0.0.0:{}", address.port());
     let flags = format!("--listen-client-urls {} --listen-metrics-urls {}", both(member.client), both(member.metrics));
-    cluster.start_member(member, &flags).await;
+    start_alone(&mut cluster, member, &flags).await;
     member.put("a").await;
     if TcpListener::bind("[::1]:0").is_ok() {
         let in_ipv6 = |address: SocketAddr| SocketAddr::from((Ipv6Addr::LOCALHOST, address.port()));
@@ -40,10 +40,10 @@ async fn clients_are_served_with_and_without_tls_at_one_address_and_at_unix_sock
         urls[0]
     );
     // A process that is killed leaves the files of its sockets.
-    cluster.start_member(member, &flags).await;
+    start_alone(&mut cluster, member, &flags).await;
     cluster.kill(member.node);
     assert!(absolute.exists());
-    cluster.start_member(member, &flags).await;
+    start_alone(&mut cluster, member, &flags).await;
     for url in &urls {
         let tls = if url.contains("s://") { "--cacert ca.pem" } else { "" };
         cluster.run(&format!("etcdctl --endpoints {url} {tls} put a 1")).assert_says(0, "OK");

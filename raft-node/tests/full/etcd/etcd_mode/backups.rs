@@ -19,7 +19,7 @@ use testkit::etcd::{Api, next, one, put, txn};
 use testkit::{Cluster, eventually};
 use tokio::sync::watch;
 
-use super::{admit, members, restore, start_etcd};
+use super::{admit, members, restore, start_alone, start_etcd};
 
 const BACKUPS: usize = 3;
 /// Keys that never change. Their values come first in a backup, and are more than the node buffers for a client.
@@ -144,7 +144,7 @@ async fn check_backups(address: SocketAddr, data_dir: &Path, restored: impl Asyn
 #[tokio::test]
 async fn each_backup_for_etcd_under_writes_and_compactions_equals_the_store_at_its_revision() {
     let (mut cluster, [member]) = members();
-    cluster.start_member(member, "").await;
+    start_alone(&mut cluster, member, "").await;
     let in_etcd = async |bytes| {
         let (mut cluster, [copy]) = members();
         fs::write(cluster.path("saved.db"), bytes).unwrap();
@@ -173,7 +173,7 @@ async fn each_backup_in_our_format_under_writes_and_compactions_equals_the_store
 #[tokio::test]
 async fn a_restore_writes_no_snapshot_file_and_a_new_member_still_gets_the_data() {
     let (mut cluster, [old, restored, new]) = members();
-    cluster.start_member(old, "").await;
+    start_alone(&mut cluster, old, "").await;
     old.put("kept").await;
     old.ctl(&cluster, "snapshot save old.db").await;
     restore(&cluster, "old.db", restored, &[restored]);

@@ -17,7 +17,7 @@ use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 
 use super::ca::{Authority, BOTH};
-use super::members;
+use super::{members, start_alone};
 
 /// Starts a member with three listeners for TLS, besides its plain ones. Returns their addresses.
 async fn start_with_tls(cluster: &mut Cluster, member: Member, ca: &Authority, more: &str) -> [SocketAddr; 3] {
@@ -28,7 +28,7 @@ async fn start_with_tls(cluster: &mut Cluster, member: Member, ca: &Authority, m
          https://{metrics},http://{} --cert-file server.pem --key-file server.key {more}",
         member.client, member.metrics
     );
-    cluster.start_member(member, &flags).await;
+    start_alone(cluster, member, &flags).await;
     listeners
 }
 
@@ -191,7 +191,7 @@ async fn auto_tls_makes_a_certificate_unless_one_is_given_and_keeps_the_demands_
     let ca = Authority::new(&cluster);
     ca.issue("app", &[], BOTH);
     let flags = format!("--auto-tls --listen-client-urls https://{} --trusted-ca-file ca.pem", secured.client);
-    cluster.start_member(member, &flags).await;
+    start_alone(&mut cluster, member, &flags).await;
     let ctl =
         format!("etcdctl --endpoints https://{} --insecure-transport=false --insecure-skip-tls-verify", secured.client);
     cluster.run(&format!("{ctl} --cert app.pem --key app.key put a 1")).assert_says(0, "OK");
@@ -224,7 +224,7 @@ async fn a_certificate_names_a_user_only_with_client_cert_auth() {
 #[tokio::test]
 async fn a_certificate_of_ones_own_replaces_a_lost_password_of_root() {
     let (mut cluster, [member]) = members();
-    cluster.start_member(member, "").await;
+    start_alone(&mut cluster, member, "").await;
     for line in ["put kept 1", "user add root:lost", "user grant-role root root", "auth enable"] {
         member.ctl(&cluster, line).await;
     }
@@ -236,11 +236,11 @@ async fn a_certificate_of_ones_own_replaces_a_lost_password_of_root() {
     std::fs::write(cluster.path("root.key"), key.serialize_pem()).unwrap();
     let url = format!("https://{}", member.client);
     let flags = "--cert-file root.pem --key-file root.key --trusted-ca-file root.pem --client-cert-auth";
-    cluster.start_member(member, &format!("--listen-client-urls {url} {flags}")).await;
+    start_alone(&mut cluster, member, &format!("--listen-client-urls {url} {flags}")).await;
     let etcdctl = format!("etcdctl --endpoints {url} --cacert root.pem --cert root.pem --key root.key");
     cluster.run(&format!("{etcdctl} auth disable")).assert_says(0, "Disabled");
     cluster.kill(member.node);
-    cluster.start_member(member, "").await;
+    start_alone(&mut cluster, member, "").await;
     assert!(member.ctl(&cluster, "get kept").await.contains("kept"));
 }
 
@@ -271,7 +271,7 @@ async fn a_member_with_an_empty_auth_token_takes_no_password_and_no_token_of_ano
 #[tokio::test]
 async fn a_token_in_place_of_a_jwt_ends_although_it_is_used() {
     let (mut cluster, [member]) = members();
-    cluster.start_member(member, "--auth-token jwt,priv-key=unread.pem,sign-method=RS256,ttl=3s").await;
+    start_alone(&mut cluster, member, "--auth-token jwt,priv-key=unread.pem,sign-method=RS256,ttl=3s").await;
     for line in ["user add root:secret", "user grant-role root root", "auth enable"] {
         member.ctl(&cluster, line).await;
     }

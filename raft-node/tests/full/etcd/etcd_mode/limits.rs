@@ -7,13 +7,13 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tonic::Code;
 
-use super::members;
+use super::{members, start_alone};
 
 #[tokio::test]
 async fn a_client_of_http2_is_told_the_limit_on_streams() {
     const MAX_CONCURRENT_STREAMS: [u8; 2] = [0, 3];
     let (mut cluster, [member]) = members();
-    cluster.start_member(member, "--max-concurrent-streams 7").await;
+    start_alone(&mut cluster, member, "--max-concurrent-streams 7").await;
     let mut stream = TcpStream::connect(member.client).await.unwrap();
     stream.write_all(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n").await.unwrap();
     // A server's first frame has its settings.
@@ -30,7 +30,7 @@ async fn a_silent_client_of_http2_is_pinged_and_cut_off_if_it_does_not_answer() 
     const EMPTY_SETTINGS: &[u8] = b"\0\0\0\x04\0\0\0\0\0";
     const PING_HEADER: &[u8] = b"\0\0\x08\x06\0\0\0\0\0";
     let (mut cluster, [member]) = members();
-    cluster.start_member(member, "--grpc-keepalive-interval 1s --grpc-keepalive-timeout 1s").await;
+    start_alone(&mut cluster, member, "--grpc-keepalive-interval 1s --grpc-keepalive-timeout 1s").await;
     let mut stream = TcpStream::connect(member.client).await.unwrap();
     stream.write_all(&[b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n", EMPTY_SETTINGS].concat()).await.unwrap();
     let mut received = Vec::new();
@@ -41,7 +41,7 @@ async fn a_silent_client_of_http2_is_pinged_and_cut_off_if_it_does_not_answer() 
 #[tokio::test]
 async fn calls_of_the_gateway_beyond_the_limit_on_streams_wait() {
     let (mut cluster, [member]) = members();
-    cluster.start_member(member, "--max-concurrent-streams 1").await;
+    start_alone(&mut cluster, member, "--max-concurrent-streams 1").await;
     let mut watch = Http::send(member.client, "POST /v3/watch", r#"{"create_request": {"key": "YQ=="}}"#).await;
     assert_eq!(watch.json().await["result"]["created"], true);
     let put = tokio::spawn(Http::send(member.client, "POST /v3/kv/put", r#"{"key": "Yg=="}"#));
@@ -55,7 +55,7 @@ async fn calls_of_the_gateway_beyond_the_limit_on_streams_wait() {
 #[tokio::test]
 async fn a_login_at_the_gateway_does_not_count_against_the_limit_on_streams() {
     let (mut cluster, [member]) = members();
-    cluster.start_member(member, "--max-concurrent-streams 1").await;
+    start_alone(&mut cluster, member, "--max-concurrent-streams 1").await;
     let mut watch = Http::send(member.client, "POST /v3/watch", r#"{"create_request": {"key": "YQ=="}}"#).await;
     assert_eq!(watch.json().await["result"]["created"], true);
     let login = tokio::spawn(Http::send(member.client, "POST /v3/auth/authenticate", r#"{"name": "root"}"#));

@@ -4,7 +4,7 @@ use serde_json::Value;
 use testkit::etcd::Http;
 use testkit::eventually;
 
-use super::{hex_id, members};
+use super::{hex_id, members, start_alone};
 
 const READY: &str = "ready to serve client requests";
 const ACCEPTED: &str = "established TCP streaming connection with remote peer";
@@ -46,7 +46,7 @@ async fn log_and_page_call_members_by_name_and_hexadecimal_id() {
 #[tokio::test]
 async fn each_line_of_json_has_the_fields_of_etcd_beside_ours() {
     let (mut cluster, [member]) = members();
-    cluster.start_member(member, "--log-level debug --log-outputs etcd.log --enable-v2").await;
+    start_alone(&mut cluster, member, "--log-level debug --log-outputs etcd.log --enable-v2").await;
     cluster.terminate(member.node);
     let log = std::fs::read_to_string(cluster.path("etcd.log")).unwrap();
     assert!(log.contains(r#"{"level":"warn","ts":"2"#) && log.contains(r#""caller":"cli/as_etcd.rs:"#), "{log}");

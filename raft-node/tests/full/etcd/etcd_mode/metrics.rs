@@ -5,7 +5,7 @@ use raft_node_etcd_proto::etcdserverpb::{DeleteRangeRequest, LeaseRevokeRequest,
 use testkit::etcd::{Http, framed, put, watch_all};
 use testkit::{Cluster, eventually};
 
-use super::{hex_id, members, start_etcd};
+use super::{hex_id, members, start_alone, start_etcd};
 
 #[tokio::test]
 async fn calls_and_streams_are_counted_at_the_client_port_of_any_node() {
@@ -74,7 +74,7 @@ async fn a_peer_that_is_down_shows_in_the_metrics_and_probes() {
 #[tokio::test]
 async fn puts_deletes_and_the_versions_of_clients_are_counted_as_in_etcd() {
     let (mut cluster, [ours, etcd]) = members();
-    cluster.start_member(ours, "").await;
+    start_alone(&mut cluster, ours, "").await;
     start_etcd(&mut cluster, etcd, "").await;
     for member in [ours, etcd] {
         let api = member.api();

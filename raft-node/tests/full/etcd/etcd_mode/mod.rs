@@ -50,6 +50,13 @@ async fn listing(cluster: &Cluster, asked: Member, other: Member) -> Option<Stri
     list.lines().find_map(|line| Some(line.strip_prefix(&format!("{}, ", hex_id(other)))?.to_owned()))
 }
 
+/// Starts a member that never gets a peer, and waits until it is ready. Without a secret, it bootstraps without first
+/// listening 5 s for former members.
+async fn start_alone(cluster: &mut Cluster, member: Member, more: &str) {
+    cluster.spawn_command(member.node, &mut cluster.command(&format!("etcd {}", member.flags(more))));
+    member.ready().await;
+}
+
 /// Starts an initial member as an operator does who bootstraps without one that is down: it waits, and is told to
 /// continue.
 async fn start_as_asked(cluster: &mut Cluster, member: Member, more: &str) {

@@ -7,7 +7,7 @@ use testkit::etcd::Http;
 use testkit::{Shell, TIMEOUT, program_path};
 use xtask_cluster::leashed;
 
-use super::members;
+use super::{members, start_alone};
 
 #[test]
 fn under_the_name_etcd_it_takes_the_flags_of_etcd_and_says_what_it_is() {
@@ -54,7 +54,7 @@ async fn a_file_replaces_the_flags_and_systemd_is_told_when_the_member_serves() 
 #[tokio::test]
 async fn a_url_for_http_serves_no_grpc() {
     let (mut cluster, [member, plain]) = members();
-    cluster.start_member(member, &format!("--listen-client-http-urls http://{}", plain.client)).await;
+    start_alone(&mut cluster, member, &format!("--listen-client-http-urls http://{}", plain.client)).await;
     assert_eq!(Http::get(plain.client, "/health").await.status, 200);
     assert_eq!(plain.api().put("a", "").await.unwrap_err().code(), tonic::Code::Unimplemented);
     assert!(!member.has("a").await);
@@ -64,14 +64,14 @@ async fn a_url_for_http_serves_no_grpc() {
 async fn history_is_compacted_by_age_or_by_number() {
     let (mut cluster, [member]) = members();
     let compacted = async |revision| member.metric_becomes("etcd_debugging_mvcc_compact_revision", revision).await;
-    cluster.start_member(member, "").await;
+    start_alone(&mut cluster, member, "").await;
     for _ in 2..=10 {
         member.api().put("a", "").await.unwrap();
     }
     cluster.terminate(member.node);
-    cluster.start_member(member, "--auto-compaction-mode revision --auto-compaction-retention 3").await;
+    start_alone(&mut cluster, member, "--auto-compaction-mode revision --auto-compaction-retention 3").await;
     compacted(7).await;
     cluster.terminate(member.node);
-    cluster.start_member(member, "--auto-compaction-retention 1s").await;
+    start_alone(&mut cluster, member, "--auto-compaction-retention 1s").await;
     compacted(10).await;
 }
