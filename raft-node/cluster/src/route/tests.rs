@@ -1,38 +1,15 @@
 //! A node that leads alone, and whose own proposals get scripted responses.
 
 use std::collections::VecDeque;
-use std::convert::Infallible;
 
-use bytes::BytesMut;
 use parking_lot::Mutex;
-use raft_core::{Entries, LogIndex};
-use raft_net::{TlsIdentity, pki};
-use raft_node_api::{Replies, StateMachine};
+use testkit::machines::Counter;
+use testkit::{CLUSTER, Site};
 
 use super::*;
 
 const POLICY: Policy =
     Policy { timeout: Duration::from_mins(1), last_answer: Duration::ZERO, waits_out_refusals: true };
-
-/// Gets no commands.
-struct Idle(LogIndex);
-
-impl StateMachine for Idle {
-    type Error = Infallible;
-
-    fn applied(&self) -> LogIndex {
-        self.0
-    }
-
-    fn apply(&mut self, entries: &Entries, _: &mut Replies) -> Result<(), Infallible> {
-        self.0 = entries.iter().last().map_or(self.0, |entry| entry.index);
-        Ok(())
-    }
-
-    fn query(&mut self, _: &[u8], _: &mut BytesMut) -> Result<(), Infallible> {
-        Ok(())
-    }
-}
 
 /// Gives these responses, and then succeeds.
 struct Script(Mutex<VecDeque<Response>>);
@@ -45,11 +22,9 @@ impl Proposer for Script {
 }
 
 async fn send(policy: Policy, repeat: Repeat, responses: &[Response]) -> Result<Bytes, GivenUp> {
-    let ca = pki::CertificateAuthority::generate(pki::DEFAULT_VALIDITY).unwrap();
-    let node = ca.issue_node("test", NodeId(1), pki::DEFAULT_VALIDITY).unwrap();
-    let tls = TlsIdentity::from_pem(&ca.credentials().cert_pem, &node.cert_pem, &node.key_pem).unwrap();
-    let dir = tempfile::tempdir().unwrap();
-    let builder = Raft::builder(Idle(LogIndex::ZERO)).identity(NodeId(1), "test").data_dir(dir.path());
+    let site = Site::new();
+    let tls = site.node_tls(NodeId(1));
+    let builder = Raft::builder(Counter::default()).identity(NodeId(1), CLUSTER).data_dir(site.dir());
     let raft = builder.listen("127.0.0.1:0".parse().unwrap()).tls(tls).accept_forwarding().start().await.unwrap();
     raft.leader().wait_for(Option::is_some).await.unwrap();
 
