@@ -135,7 +135,7 @@ impl Write for Pieces {
 mod tests {
     use std::future::pending;
 
-    use raft_net::ports::CLIENT_TIMEOUT;
+    use testkit::soon;
     use tokio::sync::oneshot;
 
     use super::*;
@@ -154,22 +154,6 @@ mod tests {
             let write = move |pieces: &mut Pieces| pieces.expecting(expected).write_all(&vec![7; 3 * PIECE]);
             assert_eq!(read(send(write, pb::SnapshotResponse::default(), LONG, pending())).await, remaining.map(Ok));
         }
-    }
-
-    #[tokio::test]
-    async fn a_client_may_pause_for_longer_than_within_an_answer() {
-        let (sender, written) = channel(2);
-        for piece in [1, 2] {
-            sender.send(piece).await.unwrap();
-        }
-        drop(sender);
-        let (messages, mut received) = channel(1);
-        let upload = async {
-            tokio::time::sleep(CLIENT_TIMEOUT + Duration::from_secs(1)).await;
-            [received.recv().await, received.recv().await]
-        };
-        let (relayed, pieces) = tokio::join!(relay(written, messages, READ_WITHIN), upload);
-        assert_eq!((relayed.map_err(|status| status.code()), pieces), (Ok(()), [Some(1), Some(2)]));
     }
 
     #[tokio::test]
@@ -195,8 +179,30 @@ mod tests {
                 }
             };
             let messages = send(endless, pb::SnapshotResponse::default(), timeout, stopping);
-            assert!(tokio::time::timeout(Duration::from_mins(1), is_released).await.is_ok());
+            soon("the view is released", is_released).await.unwrap_err();
             assert_eq!(read(messages).await.pop(), Some(Err(code)));
+        }
+    }
+
+    mod full {
+        use raft_net::ports::CLIENT_TIMEOUT;
+
+        use super::*;
+
+        #[tokio::test]
+        async fn a_client_may_pause_for_longer_than_within_an_answer() {
+            let (sender, written) = channel(2);
+            for piece in [1, 2] {
+                sender.send(piece).await.unwrap();
+            }
+            drop(sender);
+            let (messages, mut received) = channel(1);
+            let upload = async {
+                tokio::time::sleep(CLIENT_TIMEOUT + Duration::from_secs(1)).await;
+                [received.recv().await, received.recv().await]
+            };
+            let (relayed, pieces) = tokio::join!(relay(written, messages, READ_WITHIN), upload);
+            assert_eq!((relayed.map_err(|status| status.code()), pieces), (Ok(()), [Some(1), Some(2)]));
         }
     }
 }
