@@ -35,7 +35,7 @@ fn micros(micros: u64) -> Duration {
 
 /// A simulated leader with clients and one follower that answers. Writes that come while a disk is busy share its next
 /// sync.
-struct Load {
+struct BusyLeader {
     driver: Driver<u32, u32>,
     told: Told,
     now: Instant,
@@ -65,14 +65,14 @@ struct Load {
     waited: Duration,
 }
 
-impl Load {
+impl BusyLeader {
     fn new(batch_delay: Duration) -> Self {
         let (driver, told, now) = delaying(batch_delay);
         let (asks, acks, asked) = (BTreeSet::new(), BTreeSet::new(), BTreeMap::new());
         let (batches, answers, waited) = (0, 0, Duration::ZERO);
         let (own, brought, work) = ((now, Vec::new()), VecDeque::new(), Duration::ZERO);
         let (sync, trip, other, busy_until) = (SYNC, TRIP, now, now);
-        Load {
+        BusyLeader {
             driver,
             told,
             now,
@@ -97,7 +97,7 @@ impl Load {
 
     /// For comparison: commands wait while two batches are uncommitted, and never for the clients that were answered.
     fn with_two_batches() -> Self {
-        Load { holds_for: LONGEST, ..Load::new(Duration::ZERO) }
+        BusyLeader { holds_for: LONGEST, ..BusyLeader::new(Duration::ZERO) }
     }
 
     /// Until when the test holds commands back, if there are any.
@@ -182,11 +182,11 @@ impl Load {
 
 /// Answers in one second, and commands per batch. Before that, the driver has half a second to find out whether waiting
 /// pays.
-fn answers(load: &mut Load, back: impl Fn(u32) -> Option<Duration>) -> (u32, u32) {
-    load.run(Duration::from_millis(500), &back);
-    (load.batches, load.answers) = (0, 0);
-    load.run(Duration::from_secs(1), &back);
-    (load.answers, load.answers / load.batches)
+fn answers(leader: &mut BusyLeader, back: impl Fn(u32) -> Option<Duration>) -> (u32, u32) {
+    leader.run(Duration::from_millis(500), &back);
+    (leader.batches, leader.answers) = (0, 0);
+    leader.run(Duration::from_secs(1), &back);
+    (leader.answers, leader.answers / leader.batches)
 }
 
 fn due<T: Ord + Copy>(what: &mut BTreeSet<(Instant, T)>, now: Instant) -> Option<T> {
@@ -198,11 +198,11 @@ fn due<T: Ord + Copy>(what: &mut BTreeSet<(Instant, T)>, now: Instant) -> Option
 #[test]
 fn clients_that_come_at_different_times_are_soon_in_one_batch() {
     let run = |batch_delay| {
-        let mut load = Load::new(batch_delay);
+        let mut leader = BusyLeader::new(batch_delay);
         for client in 0..8 {
-            load.asks.insert((load.now + micros(u64::from(client / 4) * 150), client));
+            leader.asks.insert((leader.now + micros(u64::from(client / 4) * 150), client));
         }
-        answers(&mut load, |_| Some(micros(100)))
+        answers(&mut leader, |_| Some(micros(100)))
     };
     let ((few, each), (many, all)) = (run(Duration::ZERO), run(LONGEST));
     assert_eq!((each, all), (4, 8), "commands in a batch");
@@ -214,27 +214,27 @@ fn clients_that_come_at_different_times_are_soon_in_one_batch() {
 fn some_who_think_or_do_not_come_back_cost_the_others_little() {
     let cases = [(16, 4, 0), (16, 0, 1000), (16, 0, 12_000), (64, 0, 200), (1, 0, 10_000), (2, 1, 0)];
     for (clients, thinking, strays_apart) in cases {
-        let run = |mut load: Load| {
+        let run = |mut leader: BusyLeader| {
             (0..clients)
-                .for_each(|client| assert!(load.asks.insert((load.now + micros(u64::from(client) * 7), client))));
+                .for_each(|client| assert!(leader.asks.insert((leader.now + micros(u64::from(client) * 7), client))));
             let strays = 1_500_000u64.checked_div(strays_apart).unwrap_or(0);
             for stray in 0..strays {
-                load.asks.insert((load.now + micros(stray * strays_apart), 1000 + stray as u32));
+                leader.asks.insert((leader.now + micros(stray * strays_apart), 1000 + stray as u32));
             }
             let back = |client| match client {
                 1000.. => None,
                 _ if client < thinking => Some(micros(2000 + u64::from(client) * 130)),
                 _ => Some(micros(100)),
             };
-            answers(&mut load, back).0
+            answers(&mut leader, back).0
         };
-        let (without, with) = (run(Load::with_two_batches()), run(Load::new(LONGEST)));
+        let (without, with) = (run(BusyLeader::with_two_batches()), run(BusyLeader::new(LONGEST)));
         assert!(
             with * 100 > without * 97,
             "{clients}, {thinking}, {strays_apart}: {with} answers, and {without} without"
         );
         // The price of waiting behind two batches.
-        let at_once = run(Load::new(Duration::ZERO));
+        let at_once = run(BusyLeader::new(Duration::ZERO));
         assert!(with * 3 > at_once * 2, "{clients}, {thinking}, {strays_apart}: {with} answers, at once {at_once}");
     }
 }
@@ -244,16 +244,16 @@ fn some_who_think_or_do_not_come_back_cost_the_others_little() {
 #[test]
 fn where_the_way_takes_longer_than_the_disk_late_clients_cost_the_others_little() {
     for (trip, late, after) in [(650, 1, 500), (2900, 4, 4200)] {
-        let run = |mut load: Load| {
-            (load.sync, load.trip) = (micros(50), micros(trip));
-            (0..16).for_each(|client| assert!(load.asks.insert((load.now + micros(u64::from(client) * 7), client))));
-            answers(&mut load, |client| Some(micros(if client < late { after + u64::from(client) * 300 } else { 100 })))
+        let run = |mut leader: BusyLeader| {
+            (leader.sync, leader.trip) = (micros(50), micros(trip));
+            (0..16).for_each(|client| assert!(leader.asks.insert((leader.now + micros(u64::from(client) * 7), client))));
+            answers(&mut leader, |client| Some(micros(if client < late { after + u64::from(client) * 300 } else { 100 })))
                 .0
         };
-        let (without, with) = (run(Load::with_two_batches()), run(Load::new(LONGEST)));
+        let (without, with) = (run(BusyLeader::with_two_batches()), run(BusyLeader::new(LONGEST)));
         assert!(with * 100 > without * 97, "{trip} us: {with} answers, and {without} without");
         // The price of waiting behind two batches.
-        let at_once = run(Load::new(Duration::ZERO));
+        let at_once = run(BusyLeader::new(Duration::ZERO));
         assert!(with * 100 > at_once * 85, "{trip} us: {with} answers, at once {at_once}");
     }
 }
@@ -263,21 +263,21 @@ fn where_the_way_takes_longer_than_the_disk_late_clients_cost_the_others_little(
 #[test]
 fn clients_that_come_as_they_please_wait_only_behind_two_batches() {
     for apart in [30, 90, 170, 350, 700] {
-        let run = |mut load: Load| {
+        let run = |mut leader: BusyLeader| {
             let clients = 1_000_000 / apart;
             for client in 0..clients as u32 {
                 // Not as regular as a clock.
                 let at = u64::from(client) * apart + u64::from(client % 7) * 61;
-                load.asks.insert((load.now + micros(at), client));
+                leader.asks.insert((leader.now + micros(at), client));
             }
-            load.run(Duration::from_millis(1020), |_| None);
-            assert_eq!(u64::from(load.answers), clients);
-            load.waited / load.answers
+            leader.run(Duration::from_millis(1020), |_| None);
+            assert_eq!(u64::from(leader.answers), clients);
+            leader.waited / leader.answers
         };
-        let (without, with) = (run(Load::with_two_batches()), run(Load::new(LONGEST)));
+        let (without, with) = (run(BusyLeader::with_two_batches()), run(BusyLeader::new(LONGEST)));
         assert!(with < without.mul_f64(1.03), "one each {apart} us: {with:?}, and {without:?} without");
         // The price of waiting behind two batches.
-        let at_once = run(Load::new(Duration::ZERO));
+        let at_once = run(BusyLeader::new(Duration::ZERO));
         assert!(with < at_once + SYNC, "one each {apart} us: {with:?}, at once {at_once:?}");
     }
 }
@@ -287,14 +287,14 @@ fn clients_that_come_as_they_please_wait_only_behind_two_batches() {
 fn where_each_batch_costs_much_there_are_fewer_whoever_comes() {
     for (apart, work) in [(100, 150), (40, 200)] {
         let run = |batch_delay| {
-            let mut load = Load::new(batch_delay);
-            load.work = micros(work);
+            let mut leader = BusyLeader::new(batch_delay);
+            leader.work = micros(work);
             for client in 0..1_000_000 / apart {
                 let at = u64::from(client) * u64::from(apart) + u64::from(client % 7) * 61;
-                load.asks.insert((load.now + micros(at), client));
+                leader.asks.insert((leader.now + micros(at), client));
             }
-            load.run(Duration::from_secs(1), |_| None);
-            load.waited / load.answers
+            leader.run(Duration::from_secs(1), |_| None);
+            leader.waited / leader.answers
         };
         let (without, with) = (run(Duration::ZERO), run(LONGEST));
         assert!(with * 50 < without, "one each {apart} us, {work} us a batch: {with:?}, and {without:?} without");
@@ -304,11 +304,11 @@ fn where_each_batch_costs_much_there_are_fewer_whoever_comes() {
 /// Commands that come together with one that cannot wait (`Driver::start`) go at once, too, even where waiting pays.
 #[test]
 fn nobody_waits_behind_those_who_do_not() {
-    let mut load = Load::new(LONGEST);
-    load.work = micros(150);
-    (0..20_000).for_each(|client| assert!(load.asks.insert((load.now + micros(u64::from(client) * 100), client))));
-    load.run(Duration::from_secs(1), |_| None);
-    let Load { mut driver, mut told, now, .. } = load;
+    let mut leader = BusyLeader::new(LONGEST);
+    leader.work = micros(150);
+    (0..20_000).for_each(|client| assert!(leader.asks.insert((leader.now + micros(u64::from(client) * 100), client))));
+    leader.run(Duration::from_secs(1), |_| None);
+    let BusyLeader { mut driver, mut told, now, .. } = load;
     let mut propose = |driver: &mut Driver<u32, u32>| {
         driver.propose(now, b"x".to_vec().into(), 1);
         turns(driver, &mut told, now);
