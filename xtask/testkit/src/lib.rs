@@ -10,10 +10,10 @@ pub mod apps;
 mod cluster;
 #[cfg(feature = "server")]
 pub mod etcd;
-#[cfg(feature = "fuzzing")]
-pub mod fuzzing;
 #[cfg(feature = "library")]
 pub mod files;
+#[cfg(feature = "fuzzing")]
+pub mod fuzzing;
 #[cfg(feature = "library")]
 mod load;
 #[cfg(feature = "library")]

@@ -246,9 +246,12 @@ fn where_the_way_takes_longer_than_the_disk_late_clients_cost_the_others_little(
     for (trip, late, after) in [(650, 1, 500), (2900, 4, 4200)] {
         let run = |mut leader: BusyLeader| {
             (leader.sync, leader.trip) = (micros(50), micros(trip));
-            (0..16).for_each(|client| assert!(leader.asks.insert((leader.now + micros(u64::from(client) * 7), client))));
-            answers(&mut leader, |client| Some(micros(if client < late { after + u64::from(client) * 300 } else { 100 })))
-                .0
+            (0..16)
+                .for_each(|client| assert!(leader.asks.insert((leader.now + micros(u64::from(client) * 7), client))));
+            answers(&mut leader, |client| {
+                Some(micros(if client < late { after + u64::from(client) * 300 } else { 100 }))
+            })
+            .0
         };
         let (without, with) = (run(BusyLeader::with_two_batches()), run(BusyLeader::new(LONGEST)));
         assert!(with * 100 > without * 97, "{trip} us: {with} answers, and {without} without");

@@ -1,6 +1,5 @@
 //! The slow tests of `Replica` and `Remote`, with real nodes in this process.
 
-mod without_udp;
 mod bootstrap;
 mod calculator;
 mod calls;
@@ -14,3 +13,4 @@ mod remote;
 mod support;
 mod time;
 mod versions;
+mod without_udp;

@@ -9,7 +9,7 @@ use testkit::apps::{Counter, http_get};
 use testkit::files::{flip_a_bit, largest};
 use testkit::{Site, eventually};
 
-use crate::support::{ANY_PORT, alarms, site_for_one};
+use crate::support::{ANY_PORT, alarms};
 
 #[tokio::test]
 async fn a_replica_serves_metrics_health_and_the_status_page() {
@@ -46,7 +46,7 @@ async fn a_replica_serves_metrics_health_and_the_status_page() {
 
 #[tokio::test]
 async fn the_difference_between_the_agreed_time_and_the_clock_is_a_metric() {
-    let site = site_for_one();
+    let site = Site::for_one();
     let builder = site.place(alarms::<true>(), 1, &[1]).metrics(ANY_PORT);
     let node = builder.start().await.unwrap();
     let offset = async || {

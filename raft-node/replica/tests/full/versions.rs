@@ -8,7 +8,7 @@ use testkit::Site;
 use testkit::apps::{assert_refused, keep_no_entries, never_leads, sees};
 
 use crate::calculator::{Calculator, Command, OldCalculator, OldCommand};
-use crate::support::{address, site_for_one};
+use crate::support::address;
 
 const VOTERS: [u64; 3] = [1, 2, 3];
 
@@ -72,7 +72,7 @@ async fn nodes_are_upgraded_one_by_one_and_go_back_until_a_new_command_is_used()
 
 #[tokio::test]
 async fn an_older_learner_holds_a_command_back_and_an_older_node_is_not_added_later() {
-    let site = site_for_one();
+    let site = Site::for_one();
     let new = builder::<New>(&site, 1, &[1]).start().await.unwrap();
     let old = builder::<Old>(&site, 2, &[]).start().await.unwrap();
     new.add_learner(old.id(), &address(&site, 2)).await.unwrap();
@@ -93,7 +93,7 @@ async fn an_older_learner_holds_a_command_back_and_an_older_node_is_not_added_la
 
 #[tokio::test]
 async fn a_program_that_is_too_old_for_a_backup_leaves_the_directory_to_a_newer_one() {
-    let site = site_for_one();
+    let site = Site::for_one();
     let file = site.dir().join("backup");
     let node = builder::<New>(&site, 1, &[1]).start().await.unwrap();
     node.submit(Command::Limit(3)).await.unwrap();
@@ -110,7 +110,7 @@ async fn a_program_that_is_too_old_for_a_backup_leaves_the_directory_to_a_newer_
 
 #[tokio::test]
 async fn an_older_program_refuses_a_new_command_as_the_leader_and_stops_as_a_follower() {
-    let site = site_for_one();
+    let site = Site::for_one();
     let old = site.builder(Old::default(), 1, &[1]).start().await.unwrap();
     let new = site.builder(New::default(), 2, &[]).start().await.unwrap();
     old.add_voter(new.id(), &address(&site, 2)).await.unwrap();

@@ -3,5 +3,4 @@
 mod conformance;
 mod local_certificates;
 mod settings;
-mod support;
 mod wiring;

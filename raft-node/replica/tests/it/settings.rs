@@ -4,13 +4,12 @@ use std::time::Duration;
 
 use raft_core::NodeId;
 use raft_node_replica::Replica;
+use testkit::Site;
 use testkit::apps::Counter;
-
-use crate::support::site_for_one;
 
 #[tokio::test]
 async fn wrong_settings_are_named_and_tunings_add_up() {
-    let site = site_for_one();
+    let site = Site::for_one();
     let builder = || site.builder(Counter::default(), 1, &[1]);
     for (builder, part) in [
         (Replica::builder(Counter::default()), "`tls` must be set"),

@@ -13,6 +13,14 @@ use tokio::net::TcpStream;
 use crate::{Site, eventually};
 
 impl Site {
+    /// A site whose node 1 bootstraps at once as the only initial member, instead of waiting 5 s for a running cluster.
+    pub fn for_one() -> Site {
+        let site = Site::new();
+        let dir = site.data_dir(NodeId(1));
+        std::fs::create_dir(&dir).and_then(|()| std::fs::write(dir.join("NEW_CLUSTER"), "")).expect("writable");
+        site
+    }
+
     /// [`place`](Self::place) for an application in memory.
     pub fn builder<A: App>(&self, app: A, id: u64, voters: &[u64]) -> ReplicaBuilder<A> {
         self.place(Replica::builder(app), id, voters)

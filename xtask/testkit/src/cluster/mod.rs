@@ -3,8 +3,8 @@
 
 mod commands;
 mod etcd;
-mod setup;
 mod members;
+mod setup;
 
 use std::fs;
 use std::ops::RangeInclusive;
@@ -19,8 +19,8 @@ use raft_node_client::{Client, ClientConfig};
 use xtask_cluster::{Injection, Signal, Syncs, Tracer, free_address};
 
 pub use self::commands::*;
-pub use self::setup::Dev;
 pub use self::members::*;
+pub use self::setup::Dev;
 use crate::{CLUSTER, TIMEOUT, eventually, eventually_blocking};
 
 /// A cluster of nodes, each a process.

@@ -10,7 +10,6 @@ use testkit::Site;
 use testkit::apps::{assert_refused, sees};
 
 use crate::calculator::{Calculator, Command};
-use crate::support::site_for_one;
 
 #[tokio::test]
 async fn a_command_that_cannot_be_decoded_or_is_too_large_is_refused() {
@@ -34,7 +33,7 @@ async fn without_a_majority_a_call_ends_and_says_why() {
 
 #[tokio::test]
 async fn a_command_that_panics_is_named_and_a_mended_program_loses_nothing() {
-    let site = site_for_one();
+    let site = Site::for_one();
     let node = site.builder(<Calculator>::default(), 1, &[1]).start().await.unwrap();
     let (index, _) = node.submit_with_index(Command::Add(3)).await.unwrap();
     assert!(node.submit(Command::Divide(0)).await.unwrap_err().may_have_effect());

@@ -16,7 +16,7 @@ use testkit::apps::{Counter, Gated, Gates, assert_refused, http_get, never_leads
 use testkit::{Site, eventually, machines};
 
 use crate::calculator::{Calculator, Command, DECODERS, Text};
-use crate::support::{ANY_PORT, address, site_for_one};
+use crate::support::{ANY_PORT, address};
 
 /// A node from `Raft::builder` takes no forwarded requests.
 #[tokio::test]
@@ -94,7 +94,7 @@ async fn a_command_whose_reply_is_lost_is_applied_once_also_if_its_session_expir
 
 #[tokio::test]
 async fn only_members_write_and_a_client_needs_a_certificate_of_its_own() {
-    let site = site_for_one();
+    let site = Site::for_one();
     let node = site.builder(Counter::default(), 1, &[1]).start().await.unwrap();
     node.ready().await.unwrap();
     let client = |tls| {
@@ -117,7 +117,7 @@ async fn only_members_write_and_a_client_needs_a_certificate_of_its_own() {
 
 #[tokio::test]
 async fn a_forwarded_command_may_be_as_large_as_an_entry_and_is_not_decoded_on_the_raft_thread() {
-    let site = site_for_one();
+    let site = Site::for_one();
     let start = |id, voters| {
         site.builder(<Calculator>::default(), id, voters).tune(|config| config.max_entry_bytes = 10 << 20).start()
     };

@@ -10,7 +10,7 @@ use testkit::Site;
 use testkit::apps::{Counter, DiskCounter, Gates, assert_refused};
 use testkit::files::{copy, replace};
 
-use crate::support::{address, on_disk, site_for_one};
+use crate::support::{address, on_disk};
 
 type Node = Replica<OnDisk<DiskCounter>>;
 
@@ -53,7 +53,7 @@ async fn fence(node: &Node) -> u64 {
 
 #[tokio::test]
 async fn fences_and_indexes_rise_across_two_restores_of_one_backup_and_two_recoveries_of_one_copy() {
-    let site = site_for_one();
+    let site = Site::for_one();
     let place = |id| site.place(on_disk(&Arc::default()), id, &[id]);
     let (file, saved) = (site.dir().join("backup"), site.dir().join("copy"));
     let first = place(1).start().await.unwrap();
@@ -134,7 +134,7 @@ async fn a_node_whose_recovery_is_not_finished_does_not_start_and_loses_nothing(
 
 #[tokio::test]
 async fn a_recovered_replica_has_its_state_and_tells_a_reader_of_lost_changes_that_it_has_missed_some() {
-    let site = site_for_one();
+    let site = Site::for_one();
     let in_memory = || site.builder(Counter::default(), 1, &[1]).keep_changes(1 << 20);
     let one = in_memory().start().await.unwrap();
     let (last, _) = one.submit_with_index(200).await.unwrap();

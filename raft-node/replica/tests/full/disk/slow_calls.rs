@@ -11,10 +11,10 @@ use raft_core::NodeId;
 use raft_node_replica::testing::TestCluster;
 use raft_node_replica::{Replica, ReplicaError};
 use testkit::apps::{DiskCounter, DiskReader, Gates, http_get};
-use testkit::eventually;
+use testkit::{Site, eventually};
 use tokio::time::sleep;
 
-use crate::support::{ANY_PORT, address, on_disk, site_for_one};
+use crate::support::{ANY_PORT, address, on_disk};
 
 #[tokio::test]
 async fn commands_go_on_beside_a_background_checksum() {
@@ -72,7 +72,7 @@ async fn verify_outlasts_its_timeout_and_no_node_looks_dead_while_commands_wait_
 
 #[tokio::test]
 async fn a_node_is_alive_during_a_long_transaction_however_many_reads_wait() {
-    let (site, gates) = (site_for_one(), Arc::<Gates>::default());
+    let (site, gates) = (Site::for_one(), Arc::<Gates>::default());
     let monitored = on_disk(&gates).timeout(Duration::from_mins(2)).metrics(ANY_PORT);
     let node = site.place(monitored, 1, &[1]).start().await.unwrap();
     let port = node.metrics_address().unwrap();
@@ -101,7 +101,7 @@ async fn a_node_is_alive_during_a_long_transaction_however_many_reads_wait() {
 #[tokio::test]
 async fn a_long_restore_blocks_no_thread_counts_as_progress_and_renews_the_reader() {
     const LIMIT: Duration = Duration::from_secs(5);
-    let (site, gates) = (site_for_one(), Arc::<Gates>::default());
+    let (site, gates) = (Site::for_one(), Arc::<Gates>::default());
     let one = site.place(on_disk(&gates), 1, &[1]).timeout(LIMIT).start().await.unwrap();
     let two = site.place(on_disk(&gates), 2, &[]).start().await.unwrap();
     one.submit(5).await.unwrap();
@@ -130,7 +130,7 @@ async fn a_long_restore_blocks_no_thread_counts_as_progress_and_renews_the_reade
 
 #[tokio::test]
 async fn the_first_query_gives_up_after_the_timeout_if_the_state_is_busy() {
-    let (site, gates) = (site_for_one(), Arc::<Gates>::default());
+    let (site, gates) = (Site::for_one(), Arc::<Gates>::default());
     let leader = site.place(on_disk(&Arc::default()), 1, &[1]).start().await.unwrap();
     let node = site.place(on_disk(&gates), 2, &[]).timeout(Duration::from_secs(1)).start().await.unwrap();
     leader.add_learner(node.id(), &address(&site, 2)).await.unwrap();
@@ -146,7 +146,7 @@ async fn the_first_query_gives_up_after_the_timeout_if_the_state_is_busy() {
 
 #[tokio::test]
 async fn queries_run_beside_each_other_and_beside_commands_and_are_linearizable() {
-    let (site, gates) = (site_for_one(), Arc::<Gates>::default());
+    let (site, gates) = (Site::for_one(), Arc::<Gates>::default());
     let leader = site.place(on_disk(&Arc::default()), 1, &[1]).start().await.unwrap();
     let node = site.place(on_disk(&gates), 2, &[]).start().await.unwrap();
     leader.add_learner(node.id(), &address(&site, 2)).await.unwrap();
@@ -178,7 +178,7 @@ async fn queries_run_beside_each_other_and_beside_commands_and_are_linearizable(
 /// Programs spawn these calls, so their futures must stay `Send`.
 #[tokio::test]
 async fn the_calls_for_a_large_state_can_be_spawned() {
-    let site = site_for_one();
+    let site = Site::for_one();
     let node = tokio::spawn(site.place(on_disk(&Arc::default()), 1, &[1]).start()).await.unwrap().unwrap();
     let calls = async move {
         node.submit(5).await.unwrap();

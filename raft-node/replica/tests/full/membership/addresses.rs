@@ -5,7 +5,7 @@ use raft_node_replica::{Replica, ReplicaBuilder};
 use testkit::apps::{Counter, assert_refused, http_get};
 use testkit::{Site, eventually};
 
-use crate::support::{ANY_PORT, address, site_for_one};
+use crate::support::{ANY_PORT, address};
 
 const MOVER: NodeId = NodeId(2);
 
@@ -39,7 +39,7 @@ async fn is_known_at(node: &Replica<Counter>, address: &str) {
 
 #[tokio::test]
 async fn a_node_that_has_moved_and_leads_takes_the_writes_of_the_others() {
-    let site = site_for_one();
+    let site = Site::for_one();
     let one = left_alone(&site).await;
     let two = mover(&site, 3).start().await.unwrap();
     make_mover_lead(&one).await;
@@ -57,7 +57,7 @@ async fn a_node_that_has_moved_and_leads_takes_the_writes_of_the_others() {
 
 #[tokio::test]
 async fn a_malformed_request_of_a_peer_ends_its_stream_but_not_its_connection() {
-    let site = site_for_one();
+    let site = Site::for_one();
     let one = left_alone(&site).await;
     let two = mover(&site, 3).start().await.unwrap();
     make_mover_lead(&one).await;
@@ -73,7 +73,7 @@ async fn a_malformed_request_of_a_peer_ends_its_stream_but_not_its_connection() 
 
 #[tokio::test]
 async fn add_voter_takes_the_new_address_of_a_member() {
-    let site = site_for_one();
+    let site = Site::for_one();
     let one = left_alone(&site).await;
     let two = mover(&site, 3).start().await.unwrap();
     make_mover_lead(&one).await;
@@ -86,7 +86,7 @@ async fn add_voter_takes_the_new_address_of_a_member() {
 
 #[tokio::test]
 async fn a_node_that_lists_itself_is_found_again_and_no_address_of_another_node_is_taken() {
-    let site = site_for_one();
+    let site = Site::for_one();
     let one = left_alone(&site).await;
     let two = mover(&site, 3).peers([(MOVER, address(&site, 2))]).start().await.unwrap();
     assert_refused(one.update_address(MOVER, &address(&site, 3)).await, "change its entry in its own `peers`");

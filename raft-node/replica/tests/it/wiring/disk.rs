@@ -8,13 +8,11 @@ use raft_node_replica::Replica;
 use raft_node_runtime::StartError;
 use raft_storage::StorageError;
 use testkit::apps::{DiskCounter, keep_no_entries};
-use testkit::eventually;
-
-use crate::support::site_for_one;
+use testkit::{Site, eventually};
 
 #[tokio::test]
 async fn a_database_or_a_log_that_is_lost_is_named() {
-    let site = site_for_one();
+    let site = Site::for_one();
     let (dir, aside) = (site.data_dir(NodeId(1)), site.dir().join("aside"));
     let start = async || {
         site.place(Replica::on_disk(DiskCounter::open).snapshot_policy(keep_no_entries()), 1, &[1]).start().await
@@ -47,7 +45,7 @@ async fn a_database_or_a_log_that_is_lost_is_named() {
 /// It would read records that the first node is about to outdate.
 #[tokio::test]
 async fn a_second_node_does_not_open_a_database_that_is_in_use() {
-    let site = site_for_one();
+    let site = Site::for_one();
     let node = site.place(Replica::on_disk(DiskCounter::open), 1, &[1]).start().await.unwrap();
     let refuse = |_: &Path| Err::<DiskCounter, _>("it was opened".into());
     let second = site.place(Replica::on_disk(refuse), 1, &[1]).start().await;
