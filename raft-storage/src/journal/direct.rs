@@ -86,8 +86,9 @@ pub(super) fn require_direct_io() {
     written.expect("this test needs direct I/O: set `TMPDIR` to a folder on a disk");
 }
 
+/// These tests need `TMPDIR` on a disk, and so belong to the full tier.
 #[cfg(test)]
-mod tests {
+mod full {
     use std::sync::atomic::{AtomicUsize, Ordering};
 
     use super::super::file::Fill;

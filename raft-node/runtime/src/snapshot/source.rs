@@ -337,24 +337,6 @@ mod tests {
         }
     }
 
-    #[cfg(target_os = "linux")]
-    #[test]
-    fn what_has_been_sent_or_read_for_the_last_time_leaves_the_page_cache() {
-        use raft_storage::cache_probe::{cache_can_be_watched, uncached};
-        assert!(cache_can_be_watched());
-        let (_dir, directory, meta) = directory();
-        let stored = directory.make(meta, |file| file.write_all(&vec![7; 5 * STRETCH as usize])).unwrap();
-        assert_eq!(
-            read_all(Source::new(Growth::of(stored.clone()), Arc::default(), NodeId(2))).unwrap().len() as u64,
-            stored.size
-        );
-        assert!(uncached(&stored.path) > stored.size / 2);
-        for is_last in [false, true] {
-            io::copy(&mut Reading::new(Growth::of(stored.clone()), is_last), &mut io::sink()).unwrap();
-            assert_eq!(uncached(&stored.path) > stored.size / 2, is_last);
-        }
-    }
-
     #[test]
     fn the_rate_of_a_transfer_counts_from_its_first_read() {
         let (_dir, directory, meta) = directory();
@@ -461,5 +443,29 @@ mod tests {
         let mut why = [0; 2].map(|_| read.recv_timeout(testkit::TIMEOUT).unwrap().unwrap_err().to_string());
         why.sort();
         assert!(why[0].ends_with("no room") && why[1].contains("panicked"), "{why:?}");
+    }
+
+    /// Needs `TMPDIR` on a disk.
+    #[cfg(target_os = "linux")]
+    mod full {
+        use raft_storage::cache_probe::{cache_can_be_watched, uncached};
+
+        use super::*;
+
+        #[test]
+        fn what_has_been_sent_or_read_for_the_last_time_leaves_the_page_cache() {
+            assert!(cache_can_be_watched());
+            let (_dir, directory, meta) = directory();
+            let stored = directory.make(meta, |file| file.write_all(&vec![7; 5 * STRETCH as usize])).unwrap();
+            assert_eq!(
+                read_all(Source::new(Growth::of(stored.clone()), Arc::default(), NodeId(2))).unwrap().len() as u64,
+                stored.size
+            );
+            assert!(uncached(&stored.path) > stored.size / 2);
+            for is_last in [false, true] {
+                io::copy(&mut Reading::new(Growth::of(stored.clone()), is_last), &mut io::sink()).unwrap();
+                assert_eq!(uncached(&stored.path) > stored.size / 2, is_last);
+            }
+        }
     }
 }
