@@ -7,11 +7,14 @@ mod prometheus;
 
 use std::process::Command;
 
-/// A program on the `PATH`, or where `cargo xtask test` unpacks it. If there is none, the test fails.
+/// A program on the `PATH`, or where `cargo xtask test --full` unpacks it. If there is none, the test fails.
 fn tool(name: &str) -> String {
     let places = [name.to_owned(), format!("{}/{name}", env!("CARGO_TARGET_TMPDIR"))];
     let runs = |path: &String| Command::new(path).arg("--version").output().is_ok_and(|it| it.status.success());
-    places.into_iter().find(runs).unwrap_or_else(|| panic!("{name} is not installed (`cargo xtask test` installs it)"))
+    places
+        .into_iter()
+        .find(runs)
+        .unwrap_or_else(|| panic!("{name} is not installed (`cargo xtask test --full` installs it)"))
 }
 
 #[test]
