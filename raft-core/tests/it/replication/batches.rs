@@ -311,7 +311,7 @@ fn nobody_waits_behind_those_who_do_not() {
     leader.work = micros(150);
     (0..20_000).for_each(|client| assert!(leader.asks.insert((leader.now + micros(u64::from(client) * 100), client))));
     leader.run(Duration::from_secs(1), |_| None);
-    let BusyLeader { mut driver, mut told, now, .. } = load;
+    let BusyLeader { mut driver, mut told, now, .. } = leader;
     let mut propose = |driver: &mut Driver<u32, u32>| {
         driver.propose(now, b"x".to_vec().into(), 1);
         turns(driver, &mut told, now);
