@@ -18,6 +18,7 @@ mod quiet;
 mod reads;
 mod running;
 mod side;
+#[cfg(feature = "submit")]
 mod submit;
 mod sweep;
 pub(crate) mod writes;
@@ -92,7 +93,10 @@ pub(crate) fn run(command: &Trial) -> Result<()> {
                 Trial::Log(args) => log::run(args).await,
                 Trial::Keys(args) => sweep::keys(args).await,
                 Trial::Client(args) => client::run(args).await,
+                #[cfg(feature = "submit")]
                 Trial::Submit(args) => submit::run(args).await,
+                #[cfg(not(feature = "submit"))]
+                Trial::Submit(_) => bail!("this build lacks the feature `submit`; run `cargo xtask bench submit`"),
                 Trial::Groups(args) => groups::run(args).await,
                 Trial::Reads(args) => reads::run(args).await,
                 Trial::Payload(args) => sweep::payload(args).await,

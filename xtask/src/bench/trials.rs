@@ -115,7 +115,12 @@ impl Trial {
     /// Builds what the trial needs, and runs it.
     pub(super) fn run(&self) -> Result<()> {
         self.prepare()?;
-        build_only(&["--bin=raft-load", if self.is_of_groups() { "--bin=raft-groups" } else { "--bin=raft-node" }])?;
+        build_only(match self.flags {
+            flags::Trial::Groups(_) => &["--bin=raft-load", "--bin=raft-groups"],
+            flags::Trial::Submit(_) => &["--bin=raft-load", "--features=raft-benches/submit"],
+            flags::Trial::Log(_) => &["--bin=raft-load"],
+            _ => &["--bin=raft-load", "--bin=raft-node"],
+        })?;
         if self.pgo {
             pgo::build(|| Ok(()))?;
         }
