@@ -1,7 +1,7 @@
 //! Work on large messages, away from the threads that serve all calls.
 
 use raft_node_kv::service::Error;
-use tokio::sync::Semaphore;
+use tokio::sync::{Semaphore, oneshot};
 
 /// Bytes of a reply beyond which sorting or encoding it would hold up other calls.
 pub(crate) const LARGE_BYTES: usize = 1 << 20;
@@ -17,12 +17,19 @@ pub(crate) async fn run<T: Send + 'static>(
     if !is_slow {
         return Ok(work());
     }
+    let (sender, result) = oneshot::channel();
+    spawn(Box::new(move || drop(sender.send(work())))).await?;
+    result.await.map_err(|_| Error::Stopped)
+}
+
+/// Not generic: tokio's task would be compiled again for each type of request and reply.
+async fn spawn(job: Box<dyn FnOnce() + Send>) -> Result<(), Error> {
     let permit = JOBS.acquire().await.map_err(|_| Error::Stopped)?;
-    let job = tokio::task::spawn_blocking(move || {
+    let task = tokio::task::spawn_blocking(move || {
         let _permit = permit;
-        work()
+        job();
     });
-    job.await.map_err(|_| Error::Stopped)
+    task.await.map_err(|_| Error::Stopped)
 }
 
 #[cfg(test)]

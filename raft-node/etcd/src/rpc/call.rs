@@ -24,7 +24,7 @@ use super::format::{Format, Message, Response};
 use super::join::joined;
 use super::reply;
 use super::reply::{Reply, Unsent};
-use super::request::{Compression, Reader};
+use super::request::{Compression, Encoded, Reader};
 use crate::api::{Client, Messages, SMALL_BYTES};
 use crate::base::blocking;
 use crate::base::budget::Charge;
@@ -127,8 +127,21 @@ impl Call {
         Ok(())
     }
 
+    /// Reads and decodes the one request of a call. This is compiled for each type of request, and so does little.
+    pub(crate) async fn request<T: Message>(&mut self, body: RequestBody) -> Result<(T, Option<Charge>), Status> {
+        let (request, charge) = self.encoded_request(body).await?;
+        let decoded = blocking::run(request.is_slow(), move || {
+            let _charge = charge;
+            request.decode()
+        });
+        let decoded = decoded.await??;
+        // A request within its own limit is served by an idle node, however low the limit of the buffers is.
+        let charge = self.client.charge(decoded.bytes.min(self.client.buffered.limit()))?;
+        Ok((decoded.message, charge))
+    }
+
     /// Reads the one request of a call. It counts as buffered from its first byte on, which tonic's reader would not allow.
-    pub(crate) async fn request<T: Message>(&mut self, mut body: RequestBody) -> Result<(T, Option<Charge>), Status> {
+    async fn encoded_request(&mut self, mut body: RequestBody) -> Result<(Encoded, Option<Charge>), Status> {
         let mut reader = Reader::new(self.format, self.compression, self.client.api.max_request_bytes);
         let mut charge = None;
         let awaiting = self.client.activity.awaiting();
@@ -152,15 +165,7 @@ impl Call {
         if self.client.api.gateway_calls.is_some() {
             Box::pin(self.wait_for_turn()).await?;
         }
-        let request = reader.only()?;
-        let decoded = blocking::run(request.is_slow(), move || {
-            let _charge = charge;
-            request.decode()
-        });
-        let decoded = decoded.await??;
-        // A request within its own limit is served by an idle node, however low the limit of the buffers is.
-        let charge = self.client.charge(decoded.bytes.min(self.client.buffered.limit()))?;
-        Ok((decoded.message, charge))
+        Ok((reader.only()?, charge))
     }
 
     /// Reads a refused request to its end. Clients of the gateway lose a response that comes while they still send.
