@@ -125,7 +125,8 @@ pub(crate) fn build() -> Result<()> {
     build_only(&["--bin=raft-node", "--bin=raft-load"])
 }
 
-/// Builds the release programs that these flags of cargo select. Each program costs a minute or two.
+/// Builds the release programs that these flags of cargo select. Each program costs minutes, because link-time
+/// optimisation compiles all its libraries again.
 fn build_only(programs: &[&str]) -> Result<()> {
     let started = Instant::now();
     eprintln!("bench: building release binaries (minutes the first time)");
