@@ -21,7 +21,7 @@ pub mod machines;
 #[cfg(feature = "library")]
 pub mod nodes;
 mod relay;
-#[cfg(feature = "library")]
+#[cfg(feature = "client")]
 pub mod scripted;
 #[cfg(feature = "net")]
 mod site;
