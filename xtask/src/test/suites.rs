@@ -63,7 +63,7 @@ fn run_one(Program { name, mut command }: Program) -> Result<Suite> {
     let mut child = command.spawn().with_context(|| format!("cannot start the tests of {name}"))?;
     // The command holds the writing end too, and reading would never end.
     drop(command);
-    writeln!(std::io::stdout(), "tests: {name}")?;
+    eprintln!("tests: {name}");
     let mut suite = Suite { name, ..Suite::default() };
     for line in BufReader::new(reader).split(b'\n') {
         let line = String::from_utf8_lossy(&line?).into_owned();
