@@ -1,6 +1,6 @@
 //! This node's clock, and what the node knows of the agreed time.
 //!
-//! The leader puts a [stamp](super::stamp) on each command. The agreed time is the highest stamp in the log so far. So a
+//! The leader puts a [stamp] on each command. The agreed time is the highest stamp in the log so far. So a
 //! single stamp that is ahead would stay for good, and the leader takes its stamps from the clocks of a majority.
 
 mod estimate;

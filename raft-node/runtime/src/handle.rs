@@ -197,7 +197,7 @@ impl Raft {
     /// Changes the membership of the cluster, and waits until the new one is committed and the old one no longer
     /// counts.
     ///
-    /// The information about each member is a [`MemberInfo`](raft_node_api::MemberInfo), so that the others know how to reach
+    /// The information about each member is a [`MemberInfo`], so that the others know how to reach
     /// it.
     ///
     /// A node that joins should be named with its identity, too ([`Status::identity`] on the new node, which was started

@@ -200,7 +200,7 @@ impl<W: Workload> World<'_, W> {
 
     /// Puts another server, with an empty disk, in the place of one that has left for good: neither the committed
     /// membership contains its id, nor does a later one in the log of any other server. In some runs the same server
-    /// [returns](super::returns) instead.
+    /// [returns] instead.
     fn replace(&mut self, i: usize) {
         let (id, (index, committed)) = (id_of(i), self.checker.membership());
         let knows = |disk: &Disk| {

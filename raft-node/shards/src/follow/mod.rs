@@ -1,6 +1,6 @@
 //! The tasks by which a node follows the map. Events drive them all, so an idle shard costs none of them any work.
 //!
-//! Each shard that concerns this node has a [keeper](keeper) of its own, so a slow shard holds up no other.
+//! Each shard that concerns this node has a [keeper] of its own, so a slow shard holds up no other.
 
 mod keeper;
 mod leader;
