@@ -23,6 +23,7 @@ mod setup;
 mod signals;
 mod sim;
 mod test;
+mod test_programs;
 mod workspace;
 
 use std::process::ExitCode;

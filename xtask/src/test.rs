@@ -1,6 +1,5 @@
 //! `cargo xtask test`: the two tiers of tests.
 
-mod programs;
 mod suites;
 
 use std::process::Command;
@@ -9,8 +8,8 @@ use std::time::Instant;
 
 use anyhow::{Context, Result, bail, ensure};
 
-use self::programs::{FULL, Packages, Program};
 use crate::report::human;
+use crate::test_programs::{FULL, Packages, Program};
 use crate::{chaos, prerequisites, setup, sim, workspace};
 
 /// Code that is tested although a plain build leaves it out: the chaos program, and a trial of the load generator.
@@ -105,7 +104,7 @@ fn further(args: &Args) -> Result<()> {
 
 /// Compiles the programs of the tier, with cargo's own progress.
 fn build(args: &Args) -> Result<Vec<Program>> {
-    let packages = Packages::read()?;
+    let packages = Packages::read(workspace::cargo())?;
     let mut command = cargo_test(args);
     // Without flags that select targets, cargo takes all but the benchmarks.
     if !args.is_full() {

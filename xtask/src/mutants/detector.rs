@@ -10,6 +10,7 @@ use anyhow::{Context, Result, bail};
 
 use super::scratch::Scratch;
 use super::test_names::Test;
+use crate::test_programs::Packages;
 
 mod watch;
 
@@ -185,7 +186,9 @@ impl Bench<'_> {
         }
         cargo.args(["build", "-p", "raft-core", "--features", "sim", "--example", name]);
         cargo.env("CARGO_PROFILE_DEV_DEBUG_ASSERTIONS", "false").env("CARGO_PROFILE_DEV_OVERFLOW_CHECKS", "false");
-        build(cargo)?.pop().context("cargo built no program")
+        let messages = build(cargo)?;
+        let program = messages.iter().find_map(|message| message["executable"].as_str());
+        program.map(Command::new).context("cargo built no program")
     }
 
     fn tests(&self, detector: &Detector, package: &str, filter: &str) -> Result<Option<Catch>> {
@@ -193,7 +196,9 @@ impl Bench<'_> {
         let targets = if package == CHAOS { ["--features=program", "--bins"] } else { ["--lib", "--tests"] };
         cargo.args(QUICKLY).args(["test", "--no-run", "-p", package]).args(targets);
         let mut ran = 0;
-        for mut tests in build(cargo)? {
+        let programs = Packages::read(self.scratch.cargo())?.programs(&build(cargo)?);
+        // The quickest first, since one failure is enough.
+        for mut tests in programs.into_iter().rev().map(|program| program.command) {
             if filter.is_empty() {
                 let skipped = PACKAGES.iter().filter(|(_, known, _)| *known == package).flat_map(|(.., skip)| *skip);
                 tests.args(skipped.flat_map(|name| ["--skip", name]));
@@ -215,26 +220,14 @@ impl Bench<'_> {
     }
 }
 
-/// Builds, and returns the programs that came of it.
-fn build(mut cargo: Command) -> Result<Vec<Command>> {
+/// Builds, and returns cargo's messages.
+fn build(mut cargo: Command) -> Result<Vec<serde_json::Value>> {
     cargo.args(["--message-format=json-render-diagnostics", "--quiet"]);
     let output = cargo.output().context("cannot start cargo")?;
     if !output.status.success() {
         bail!("it does not compile:\n{}", String::from_utf8_lossy(&output.stderr).trim());
     }
-    let programs = String::from_utf8_lossy(&output.stdout).lines().filter_map(program_in).collect();
-    Ok(programs)
-}
-
-/// From a line of cargo's JSON: a program that can be run, in the folder of its package.
-fn program_in(line: &str) -> Option<Command> {
-    let message: serde_json::Value = serde_json::from_str(line).ok()?;
-    // Cargo also builds the package's own program for its integration tests, and that is no test.
-    let is_test = message.get("profile")?.get("test")?.as_bool()?;
-    let is_example = message.get("target")?.get("kind")?.get(0)?.as_str()? == "example";
-    let mut program = Command::new(message.get("executable")?.as_str()?);
-    program.current_dir(Path::new(message.get("manifest_path")?.as_str()?).parent()?);
-    (is_test || is_example).then_some(program)
+    Ok(String::from_utf8_lossy(&output.stdout).lines().filter_map(|line| serde_json::from_str(line).ok()).collect())
 }
 
 /// The beginning of the first line, for a table.

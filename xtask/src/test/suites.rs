@@ -8,8 +8,8 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
 
-use super::programs::Program;
 use crate::report::{human, table};
+use crate::test_programs::Program;
 
 /// The result of one program.
 #[derive(Debug, Default)]

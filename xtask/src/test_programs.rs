@@ -11,7 +11,7 @@ use serde_json::Value;
 use crate::workspace;
 
 /// The name of the directories whose tests only `--full` runs.
-pub(super) const FULL: &str = "full";
+pub(crate) const FULL: &str = "full";
 
 /// A target of a package, as cargo describes it.
 #[derive(Deserialize)]
@@ -60,20 +60,21 @@ struct Profile {
 }
 
 /// A command that runs tests, and its name in the summary.
-pub(super) struct Program {
-    pub(super) name: String,
-    pub(super) command: Command,
+pub(crate) struct Program {
+    pub(crate) name: String,
+    pub(crate) command: Command,
 }
 
 /// The members of the workspace.
 #[derive(Deserialize)]
-pub(super) struct Packages {
+pub(crate) struct Packages {
     packages: Vec<Package>,
 }
 
 impl Packages {
-    pub(super) fn read() -> Result<Packages> {
-        let metadata = workspace::read(workspace::cargo().args(["metadata", "--no-deps", "--format-version=1"]))?;
+    /// Those of the workspace in which `cargo` runs.
+    pub(crate) fn read(mut cargo: Command) -> Result<Packages> {
+        let metadata = workspace::read(cargo.args(["metadata", "--no-deps", "--format-version=1"]))?;
         serde_json::from_str(&metadata).context("cannot read cargo's description of the workspace")
     }
 
@@ -82,12 +83,12 @@ impl Packages {
     }
 
     /// Whether one package, or any, has a library. Cargo refuses to run the doc tests of packages without one.
-    pub(super) fn has_library(&self, only: Option<&str>) -> bool {
+    pub(crate) fn has_library(&self, only: Option<&str>) -> bool {
         self.selected(only).flat_map(|package| &package.targets).any(|target| target.is("lib"))
     }
 
     /// Cargo's flags for the targets of the default tier, in one package or in all.
-    pub(super) fn default_targets(&self, only: Option<&str>) -> Vec<String> {
+    pub(crate) fn default_targets(&self, only: Option<&str>) -> Vec<String> {
         let mut flags = Vec::new();
         for package in self.selected(only) {
             for target in package.targets.iter().filter(|target| !target.is_full(package.dir())) {
@@ -107,7 +108,7 @@ impl Packages {
 
     /// The test programs in the `messages` of `cargo test --no-run`, with the directory and variables that cargo would
     /// give them. Those that usually take longest come first, so that none of them runs alone at the end.
-    pub(super) fn programs(&self, messages: &[Value]) -> Vec<Program> {
+    pub(crate) fn programs(&self, messages: &[Value]) -> Vec<Program> {
         let artifacts = messages.iter().filter_map(|message| Artifact::deserialize(message).ok());
         let (tests, others): (Vec<_>, Vec<_>) = artifacts.partition(|artifact| artifact.profile.test);
         let mut programs = Vec::new();
@@ -188,7 +189,7 @@ mod tests {
     /// Cargo selects a program by its name, in all packages.
     #[test]
     fn no_program_of_the_full_tier_has_the_name_of_one_of_the_default_tier() {
-        let workspace = Packages::read().unwrap();
+        let workspace = Packages::read(workspace::cargo()).unwrap();
         let default = BTreeSet::from_iter(workspace.default_targets(None));
         assert!(default.contains("--test=it"), "{default:?}");
         for package in &workspace.packages {
