@@ -226,9 +226,11 @@ impl<M: StateMachine> Builder<M> {
 #[cfg(test)]
 mod tests {
     use std::convert::Infallible;
+    use std::num::NonZeroU64;
 
     use bytes::BytesMut;
     use raft_core::NodeId;
+    use raft_net::founding::FoundingId;
     use raft_node_api::{Replies, RestoreError};
 
     use super::*;
@@ -289,6 +291,19 @@ mod tests {
         let last = FileReader::open(&made).unwrap().header.meta.last;
         assert_eq!((backup.last.index, last.index), (LogIndex(7), LogIndex(107)));
         assert!(last.term.is_after_recovery());
+    }
+
+    #[test]
+    fn a_restore_forgets_the_cluster_of_a_record_that_was_left_in_the_directory() {
+        let dir = tempfile::tempdir().unwrap();
+        let [from, to] = ["from", "to"].map(|name| dir.path().join(name));
+        let former = FoundingId(NonZeroU64::MIN);
+        std::fs::create_dir(&to).unwrap();
+        Record { id: Some(former), recovered_from: vec![former], ..Record::default() }.write(&to).unwrap();
+        let builder = Raft::builder(Restorable(Applied(0), None)).identity(NodeId(1), "test").data_dir(&to);
+        builder.restore(&snapshot(&from, b"state")).unwrap();
+        let record = Record::read(&to).unwrap();
+        assert!(record.id != Some(former) && record.recovered_from.is_empty(), "{record:?}");
     }
 
     /// An unused data directory was left with the log of this node in it.
