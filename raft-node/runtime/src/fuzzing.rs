@@ -10,7 +10,7 @@ use raft_core::{Term, Write, WriteSeq};
 use raft_storage::{MemoryStorage, Storage as _};
 
 use crate::base::error::SnapshotFileError;
-use crate::base::layout::DIGEST;
+use crate::base::files::layout::DIGEST;
 use crate::snapshot::file::{FileHeader, FileReader, chunk_head, footer};
 use crate::workers::digest_file::{self, DigestFile};
 

@@ -21,14 +21,16 @@ use raft_node_client::{Dialler, Forwarder};
 use tokio::sync::{oneshot, watch};
 
 use crate::base::advice::Advice;
-use crate::base::checks::Checks;
 use crate::base::error::{Fatal, SnapshotError, TransferFailure};
 use crate::base::metrics::Metrics;
-use crate::base::reply::{Applied, OneShot, RequestError, Responder};
-use crate::base::request::{Batch, Life, Proposal, ReadRequest, Request, RequestQueue, Stopped, wait_for_end};
-use crate::base::state::RaftState;
-use crate::base::upkeep::Upkeep;
-use crate::base::view::View;
+use crate::base::metrics::checks::Checks;
+use crate::base::requests::reply::{Applied, OneShot, RequestError, Responder};
+use crate::base::requests::request::{
+    Batch, Life, Proposal, ReadRequest, Request, RequestQueue, Stopped, wait_for_end,
+};
+use crate::base::requests::state::RaftState;
+use crate::base::requests::upkeep::Upkeep;
+use crate::base::requests::view::View;
 use crate::peers::status::Standing;
 
 /// Size up to which a command's memory is freed by the caller that waits for it, and not by the loop, in bytes.
@@ -470,7 +472,7 @@ mod tests {
     use tokio::sync::mpsc;
 
     use super::*;
-    use crate::base::reply::Outcome;
+    use crate::base::requests::reply::Outcome;
 
     impl RequestQueue for mpsc::UnboundedSender<Request> {
         fn push(&self, _: Life, request: Request) {

@@ -31,19 +31,19 @@ mod node;
 #[doc(hidden)]
 pub mod fuzzing;
 
-pub use base::checks::Checks;
-pub use base::damage::Damage;
-pub use base::divergence::Divergence;
-pub use base::durations::Durations;
 pub use base::error::{
     BackupError, Conflict, ConflictKind, Fatal, GroupError, SnapshotError, SnapshotFileError, StartError,
     TransferFailure,
 };
+pub use base::files::damage::Damage;
+pub use base::files::divergence::Divergence;
+pub use base::metrics::checks::Checks;
+pub use base::metrics::durations::Durations;
+pub use base::metrics::timings::{Stage, StageTimes, Timings};
 pub use base::metrics::{Metrics, SnapshotMetrics, SnapshotStats};
-pub use base::reply::{Applied, Outcome, ReplySink, RequestError, Responder};
-pub use base::request::{Proposal, ReadRequest};
-pub use base::state::RaftState;
-pub use base::timings::{Stage, StageTimes, Timings};
+pub use base::requests::reply::{Applied, Outcome, ReplySink, RequestError, Responder};
+pub use base::requests::request::{Proposal, ReadRequest};
+pub use base::requests::state::RaftState;
 pub use event_loop::control::GroupStatus;
 pub use handle::Raft;
 pub use node::backup::Backup;
@@ -63,11 +63,13 @@ pub use snapshot::policy::SnapshotPolicy;
 pub use workers::data_dir::prepare_data_dir;
 
 #[doc(hidden)]
+pub use base::files::recovery_mark;
+#[doc(hidden)]
+pub use base::logging::{audit, request_log};
+#[doc(hidden)]
 pub use base::raise::Raise;
 #[doc(hidden)]
-pub use base::view::View;
-#[doc(hidden)]
-pub use base::{audit, recovery_mark, request_log};
+pub use base::requests::view::View;
 #[doc(hidden)]
 pub use node::backup::{NewBackup, open_backup, open_newest_snapshot, read_state, write_backup, write_state};
 #[doc(hidden)]
@@ -80,4 +82,10 @@ pub use peers::address::is_same_address;
 pub use workers::data_dir::move_own;
 // For the crates that build on this one.
 #[doc(hidden)]
-pub use base::{advice::Advice, defaults::INFLIGHT_BYTES, defaults::suited, layout, reserve::Reserve, small_file};
+pub use base::advice::Advice;
+#[doc(hidden)]
+pub use base::defaults::{INFLIGHT_BYTES, suited};
+#[doc(hidden)]
+pub use base::files::reserve::Reserve;
+#[doc(hidden)]
+pub use base::files::{layout, small_file};

@@ -12,8 +12,8 @@ use raft_net::NetError;
 use raft_storage::StorageError;
 
 pub use self::conflict::{Conflict, ConflictKind};
-use super::damage::Damage;
-use super::divergence::Divergence;
+use super::files::damage::Damage;
+use super::files::divergence::Divergence;
 
 /// Why a node did not start. Nothing of it is left running.
 #[derive(Debug, thiserror::Error)]

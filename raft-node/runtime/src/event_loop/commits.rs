@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use raft_core::{LogIndex, Raft};
 
-use crate::base::durations::Durations;
-use crate::base::latency::Latency;
+use crate::base::metrics::durations::Durations;
+use crate::base::metrics::latency::Latency;
 
 /// What the core was at the previous turn.
 #[derive(Debug, Default)]

@@ -10,7 +10,7 @@ use tokio::sync::oneshot;
 use super::group::Group;
 use super::open::{Opened, Reservation, Tools};
 use crate::base::error::GroupError;
-use crate::base::request::{Life, Request, RequestQueue, refuse};
+use crate::base::requests::request::{Life, Request, RequestQueue, refuse};
 use crate::handle::Raft;
 use crate::snapshot::directory::Directory;
 

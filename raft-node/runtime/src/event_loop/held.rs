@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use raft_core::driver::RequestError;
 
-use crate::base::request::{Proposal, Request};
+use crate::base::requests::request::{Proposal, Request};
 
 /// About the memory of a request that waits, without its command.
 const BYTES_OF_A_REQUEST: usize = 128;
@@ -69,7 +69,7 @@ mod tests {
     use tokio::sync::oneshot;
 
     use super::*;
-    use crate::base::reply::Responder;
+    use crate::base::requests::reply::Responder;
 
     #[test]
     fn requests_wait_up_to_a_limit_of_bytes_and_none_overtakes_them() {

@@ -25,7 +25,7 @@ use super::log_budget::LogBudget;
 use super::open::{Opened, Reservation, Tools};
 use super::ports::Outlets;
 use crate::base::error::{Fatal, GroupError};
-use crate::base::request::{Life, Request, Stopped, refuse};
+use crate::base::requests::request::{Life, Request, Stopped, refuse};
 use crate::founding::rules::Stop;
 use crate::peers::origin::Verdict;
 use crate::peers::roster::LocalMember;

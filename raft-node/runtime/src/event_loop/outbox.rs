@@ -7,7 +7,7 @@ use std::mem;
 
 use raft_core::Write;
 
-use crate::base::request::Life;
+use crate::base::requests::request::Life;
 use crate::workers::pool::Batch;
 use crate::workers::writer::{Order, Scribe, Writes};
 

@@ -7,8 +7,8 @@ use raft_net::durable;
 use raft_net::founding::{FoundingId, Stated};
 use serde::{Deserialize, Deserializer, Serialize};
 
-use crate::base::layout::FOUNDING;
-use crate::base::small_file;
+use crate::base::files::layout::FOUNDING;
+use crate::base::files::small_file;
 use crate::peers::roster::Addresses;
 
 const FORMAT: u8 = 1;

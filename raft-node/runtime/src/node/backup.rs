@@ -13,7 +13,7 @@ use raft_core::{GroupId, LogId, LogIndex, Membership, NodeId, SnapshotMeta, Term
 
 pub(super) use self::running::save_view;
 use crate::base::error::SnapshotFileError;
-use crate::base::view::View;
+use crate::base::requests::view::View;
 use crate::event_loop::open;
 use crate::snapshot::file::{self, FileHeader, FileReader};
 use crate::snapshot::names::{Kind, kind_of, sync_dir};

@@ -12,10 +12,10 @@ use bytes::Bytes;
 use raft_core::{LogIndex, Membership, NodeId};
 use raft_net::Reports;
 
-use crate::base::checks::Checks;
 use crate::base::digest::Summary;
-use crate::base::divergence::announced;
 use crate::base::error::Fatal;
+use crate::base::files::divergence::announced;
+use crate::base::metrics::checks::Checks;
 use crate::handle::Raft;
 use crate::workers::digest_file::{Differing, DigestFile};
 use crate::workers::inbox::{Inbox, News};

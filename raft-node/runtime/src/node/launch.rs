@@ -22,7 +22,7 @@ use tokio::task::JoinError;
 use crate::base::advice::Advice;
 use crate::base::error::StartError;
 use crate::base::metrics::Metrics;
-use crate::base::timings::Timings;
+use crate::base::metrics::timings::Timings;
 use crate::event_loop::host::Host;
 use crate::event_loop::open::{self, Room};
 use crate::event_loop::wiring::{Ends, Parts, Site, wire};

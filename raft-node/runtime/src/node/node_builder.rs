@@ -15,7 +15,7 @@ use super::home::{self, Home, OpenMachine};
 use super::launch::{self, Begin, CLIENT_QUEUE, ClientService, Start, node_settings};
 use super::scrub;
 use crate::base::error::StartError;
-use crate::base::layout;
+use crate::base::files::layout;
 use crate::event_loop::log_budget;
 use crate::event_loop::wiring::Ends;
 use crate::node_handle::Node;

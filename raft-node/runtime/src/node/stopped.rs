@@ -8,8 +8,8 @@ use raft_storage::StorageError;
 
 use super::backup::{Backup, save_view};
 use crate::base::error::{GroupError, StartError};
-use crate::base::pipe::pipe;
-use crate::base::view::View;
+use crate::base::requests::view::View;
+use crate::base::threads::pipe::pipe;
 use crate::event_loop::open::{self, Tools, Wanted};
 use crate::node_handle::Node;
 use crate::peers::member;

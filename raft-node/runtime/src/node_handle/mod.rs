@@ -15,7 +15,7 @@ use tokio::sync::{Semaphore, oneshot, watch};
 use self::group_options::GroupOptions;
 use crate::base::error::{Fatal, GroupError, StartError};
 use crate::base::metrics::Metrics;
-use crate::base::request::{Stopped, wait_for_end};
+use crate::base::requests::request::{Stopped, wait_for_end};
 use crate::event_loop::control::{Asked, Control, GroupStatus};
 use crate::event_loop::open::{self, Plan, Tools};
 use crate::handle::Raft;

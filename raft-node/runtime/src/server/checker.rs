@@ -10,8 +10,8 @@ use raft_node_api::protocol::Response;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use super::sink::ConnectionSink;
-use crate::base::reply::{ReplySink as _, Responder};
-use crate::base::request::Proposal;
+use crate::base::requests::reply::{ReplySink as _, Responder};
+use crate::base::requests::request::Proposal;
 use crate::handle::Raft;
 
 /// Most bytes of commands that wait for their check. A larger batch is taken when no other waits.

@@ -9,7 +9,7 @@ use raft_node_api::protocol::{Lag, SnapshotTransfer};
 
 use crate::base::advice::Advice;
 use crate::base::metrics::SnapshotStats;
-use crate::base::reply::RequestError;
+use crate::base::requests::reply::RequestError;
 use crate::handle::Raft;
 use crate::peers::member;
 use crate::peers::status::{Refusal, Standing};

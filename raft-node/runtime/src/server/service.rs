@@ -30,9 +30,9 @@ use super::quota::Clients;
 use super::readiness;
 use super::served::Served;
 use super::sink::{Addresses, Closing, ConnectionSink, SHARE, Summarize, Tracker};
-use crate::base::reply::{ReplySink as _, Responder};
-use crate::base::request::{Proposal, ReadRequest};
-use crate::base::request_log::{Requester, Summary};
+use crate::base::logging::request_log::{Requester, Summary};
+use crate::base::requests::reply::{ReplySink as _, Responder};
+use crate::base::requests::request::{Proposal, ReadRequest};
 use crate::handle::Raft;
 use crate::node_handle::Node;
 

@@ -16,7 +16,7 @@ use tokio::sync::{Notify, OwnedSemaphorePermit};
 
 pub(super) use self::tracker::{Summarize, Tracker};
 use super::quota::Allowance;
-use crate::base::reply::{Outcome, ReplySink, RequestError};
+use crate::base::requests::reply::{Outcome, ReplySink, RequestError};
 
 /// When to repeat a request that was refused because its client has too many in progress. A client doubles that with
 /// each refusal in a row.
@@ -395,7 +395,7 @@ mod tests {
 
     use super::super::quota::Clients;
     use super::*;
-    use crate::base::reply::Responder;
+    use crate::base::requests::reply::Responder;
     use raft_node_api::protocol::FrameReader;
 
     fn sink(requests: usize, reply_bytes: usize) -> Arc<ConnectionSink> {

@@ -26,9 +26,9 @@ use super::rate_limiter::RateLimiter;
 use super::removal::{Aside, Removers, remove};
 use super::source::{Growth, Unfinished};
 use super::staging::Intake;
-use crate::base::cancel::CallOff;
 use crate::base::error::SnapshotFileError;
-use crate::base::reserve::{Reserve, Shortage};
+use crate::base::files::reserve::{Reserve, Shortage};
+use crate::base::threads::cancel::CallOff;
 
 /// Number of whole snapshots that are kept.
 const KEPT: usize = 2;

@@ -18,9 +18,9 @@ use raft_core::{GroupId, LogId, LogIndex, Membership, SnapshotMeta, Term};
 
 use super::rate_limiter::{RateLimiter, Traffic};
 use super::source::Growth;
-use crate::base::cancel::{CallOff, Watched};
 use crate::base::error::{FORMAT, SnapshotFileError};
-use crate::base::reserve::Reserve;
+use crate::base::files::reserve::Reserve;
+use crate::base::threads::cancel::{CallOff, Watched};
 
 const MAGIC: &[u8; 8] = b"raftsnap";
 /// Most bytes of data in a chunk.
@@ -408,7 +408,7 @@ mod tests {
     use raft_core::NodeId;
 
     use super::*;
-    use crate::base::background::PIECE;
+    use crate::base::threads::background::PIECE;
 
     fn header() -> FileHeader {
         let membership = Membership::of_voters([1, 2].map(NodeId));

@@ -21,8 +21,8 @@ use super::source::Growth;
 use super::staging::{Handle, Intake};
 use super::writers::Shelf;
 use crate::base::error::SnapshotFileError;
+use crate::base::files::reserve::Reserve;
 use crate::base::metrics::{SnapshotMetrics, count};
-use crate::base::reserve::Reserve;
 
 /// Receives the snapshots that the transport delivers, for all groups.
 #[derive(Debug, Default)]

@@ -17,8 +17,8 @@ use parking_lot::Mutex;
 use raft_core::{Instant, NodeId};
 
 use super::link_rate::{LONGEST, LinkRate};
-use crate::base::background::PIECE;
-use crate::base::clock::Clock;
+use crate::base::threads::background::PIECE;
+use crate::base::threads::clock::Clock;
 
 /// Bytes a second beside clients, unless a rate is configured. Most disks and links carry less, and then set the pace: a
 /// cluster is short of a voter until the snapshot has arrived.

@@ -19,7 +19,7 @@ use super::directory::Stored;
 use super::file::FileHeader;
 use super::rate_limiter::RateLimiter;
 use super::removal::remove;
-use crate::base::background::leave_cache;
+use crate::base::threads::background::leave_cache;
 
 /// Why a snapshot was given up: the state machine panicked.
 pub(super) const PANICKED: &str = "the state machine panicked while its state was written";

@@ -13,7 +13,7 @@ use raft_node_api::{Staged, Stager};
 use super::file::{FileHeader, FileReader};
 use super::source::{Growth, Reading};
 use crate::base::error::SnapshotFileError;
-use crate::base::liveness::Presence;
+use crate::base::threads::liveness::Presence;
 
 /// The result of an intake: the snapshot is whole, with the staged state if the state machine has staged it.
 type Checked = Result<Option<Staged>, SnapshotFileError>;
@@ -59,7 +59,7 @@ impl Intake {
         let (done, checked) = channel();
         let Handle { growth, staged } = handle.clone();
         let thread = Builder::new().name("raft-intake".into()).spawn(move || {
-            crate::base::background::yield_to_others();
+            crate::base::threads::background::yield_to_others();
             // Fails if the intake was cancelled: then nobody wants the result.
             let _ = done.send(take_in(&growth, stager.as_deref(), &staged));
             // `presence` goes last: after that the group may be opened again.

@@ -13,10 +13,10 @@ use super::directory::Directory;
 use super::event::{Events, SnapshotEvent};
 use super::file::FileWriter;
 use super::source::PANICKED;
-use crate::base::cancel::CallOff;
 use crate::base::error::SnapshotError;
-use crate::base::liveness::Presence;
 use crate::base::metrics::{SnapshotMetrics, count};
+use crate::base::threads::cancel::CallOff;
+use crate::base::threads::liveness::Presence;
 
 /// An order for a snapshot file. It can be cancelled until a keeper thread begins with it.
 #[derive(Clone)]
@@ -77,7 +77,7 @@ pub(crate) fn spawn() -> std::io::Result<(Sender<Order>, Vec<JoinHandle<()>>)> {
 }
 
 fn run(orders: &Mutex<Receiver<Order>>) {
-    crate::base::background::yield_to_others();
+    crate::base::threads::background::yield_to_others();
     // One idle thread waits for the next order while it holds the lock; the other idle threads wait for the lock.
     while let Ok(order) = { orders.lock().recv() } {
         let Some(make) = order.take() else { continue };

@@ -17,16 +17,16 @@ use super::digest_file::DigestFile;
 use super::inbox::{GroupInbox, Internal};
 use super::queries::{QUERIES_AT_ONCE, Spent, answer_briefly, answer_for_a_while, trimmed};
 use super::shutdown::Farewell;
-use crate::base::cancel::CallOff;
 use crate::base::digest::{Checkpoint, Digest};
 use crate::base::error::{Fatal, SnapshotError};
-use crate::base::latency::Latency;
-use crate::base::reply::{Delivery, Flusher, Outcome, RequestError, Responder};
-use crate::base::request::ReadRequest;
-use crate::base::timings::Marker;
-use crate::base::upkeep::Upkeep;
-use crate::base::view::View;
-use crate::base::wakeups::Wakeups;
+use crate::base::metrics::latency::Latency;
+use crate::base::metrics::timings::Marker;
+use crate::base::requests::reply::{Delivery, Flusher, Outcome, RequestError, Responder};
+use crate::base::requests::request::ReadRequest;
+use crate::base::requests::upkeep::Upkeep;
+use crate::base::requests::view::View;
+use crate::base::requests::wakeups::Wakeups;
+use crate::base::threads::cancel::CallOff;
 use crate::snapshot::event::SnapshotEvent;
 use crate::snapshot::file::FileReader;
 use crate::snapshot::incoming::Incoming;
@@ -515,7 +515,7 @@ pub(crate) fn is_small(job: &Job, entries_at_most: usize, bytes_at_most: usize) 
 impl<S> Start<S> {
     /// For a machine that has applied nothing, and without a snapshot directory.
     pub(crate) fn bare(machine: S, inbox: &super::inbox::Inbox) -> Self {
-        let life = crate::base::request::Life { group: raft_core::GroupId::FIRST, number: 1 };
+        let life = crate::base::requests::request::Life { group: raft_core::GroupId::FIRST, number: 1 };
         Start {
             machine,
             state: SnapshotMeta::default(),
@@ -528,7 +528,7 @@ impl<S> Start<S> {
                 events: inbox.of(life).for_snapshots(),
                 metrics: Arc::default(),
                 stager: None,
-                presence: crate::base::liveness::Presence::default(),
+                presence: crate::base::threads::liveness::Presence::default(),
             },
             keeper: std::sync::mpsc::channel().0,
             progress: Arc::default(),

@@ -12,10 +12,10 @@ use raft_storage::background::file_number;
 use raft_storage::{Identity, Store, StoreOptions};
 
 use super::inbox::{Inbox, News};
-use crate::base::damage::Damage;
-use crate::base::divergence::Divergence;
 use crate::base::error::{Fatal, StartError};
-use crate::base::layout::{self, LOG, Layout, MARK, SNAPSHOTS};
+use crate::base::files::damage::Damage;
+use crate::base::files::divergence::Divergence;
+use crate::base::files::layout::{self, LOG, Layout, MARK, SNAPSHOTS};
 use crate::snapshot::names::{group_of, kind_of, sync_dir};
 
 /// Time between two checks that the directory is still there.

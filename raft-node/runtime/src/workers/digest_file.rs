@@ -22,7 +22,7 @@ use raft_core::{GroupId, LogId, LogIndex, NodeId, Term};
 use raft_storage::{RecoveredLog, StorageError, StorageReader};
 
 use crate::base::digest::{Checkpoint, Digest};
-use crate::base::layout::DIGEST;
+use crate::base::files::layout::DIGEST;
 use crate::snapshot::names::sync_dir;
 
 const FORMAT: u8 = 1;

@@ -8,7 +8,7 @@ use smallvec::SmallVec;
 use tokio::sync::mpsc as queue;
 
 use crate::base::error::Fatal;
-use crate::base::request::Life;
+use crate::base::requests::request::Life;
 use crate::snapshot::event::{Events, SnapshotEvent};
 
 /// Held by a thread of the node: reports at once that the thread has panicked, and not only when the loop needs it

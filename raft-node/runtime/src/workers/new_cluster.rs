@@ -10,7 +10,7 @@ use raft_core::GroupId;
 use raft_net::durable;
 use raft_storage::{RecoveredLog, Storage, StorageError, Store};
 
-use crate::base::layout::NEW_CLUSTER;
+use crate::base::files::layout::NEW_CLUSTER;
 
 /// Whether the data directory has the file.
 pub(crate) fn is_asked_for(data_dir: &Path) -> bool {

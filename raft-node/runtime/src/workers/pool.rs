@@ -24,10 +24,10 @@ use self::threads::Threads;
 use super::applier::{Applier, Failed, Job, requests_in};
 use super::queries::Spent;
 use super::shutdown::Farewell;
-use crate::base::cancel::CallOff;
-use crate::base::request::{Request, refuse};
-use crate::base::upkeep::Upkeep;
-use crate::base::wakeups::Wakeups;
+use crate::base::requests::request::{Request, refuse};
+use crate::base::requests::upkeep::Upkeep;
+use crate::base::requests::wakeups::Wakeups;
+use crate::base::threads::cancel::CallOff;
 use crate::snapshot::manager::Task;
 
 /// Clones share the threads.

@@ -7,9 +7,9 @@ use bytes::BytesMut;
 use raft_node_api::StateMachine;
 use smallvec::SmallVec;
 
-use crate::base::reply::{Delivery, Flusher, Outcome, Responder};
-use crate::base::request::ReadRequest;
-use crate::base::wakeups::Wakeups;
+use crate::base::requests::reply::{Delivery, Flusher, Outcome, Responder};
+use crate::base::requests::request::ReadRequest;
+use crate::base::requests::wakeups::Wakeups;
 
 /// Queries that the loop's thread answers between two looks at the clock.
 pub(crate) const QUERIES_AT_ONCE: usize = 16;

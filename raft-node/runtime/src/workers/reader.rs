@@ -8,7 +8,7 @@ use raft_storage::StorageReader;
 
 use super::inbox::{Guard, Inbox, Internal, News};
 use crate::base::error::Fatal;
-use crate::base::request::Life;
+use crate::base::requests::request::Life;
 
 /// Entries to be read, and the group that needs them.
 pub(crate) type Question = (Life, Fetch);

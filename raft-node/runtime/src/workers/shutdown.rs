@@ -7,7 +7,7 @@ use tokio::sync::watch;
 
 use super::inbox::{Inbox, News};
 use crate::base::error::Fatal;
-use crate::base::request::Stopped;
+use crate::base::requests::request::Stopped;
 
 /// Reports the end of a group when it is dropped, and lets the group be opened again.
 ///

@@ -19,9 +19,9 @@ use super::applier::{Applier, Job, Start};
 use super::inbox::Inbox;
 use super::pool::{Batch, Pool};
 use super::queries::Spent;
-use crate::base::reply::{Awaited, Delivery, Flusher, OneShot, Outcome, Responder};
-use crate::base::request::ReadRequest;
-use crate::base::wakeups::{MANY, Wakeups};
+use crate::base::requests::reply::{Awaited, Delivery, Flusher, OneShot, Outcome, Responder};
+use crate::base::requests::request::ReadRequest;
+use crate::base::requests::wakeups::{MANY, Wakeups};
 
 /// Who was woken, and by which thread.
 type Woken = Arc<Mutex<Vec<(usize, ThreadId)>>>;

@@ -15,10 +15,10 @@ use tokio::sync::oneshot;
 
 use super::chores::{Chore, Found};
 use super::inbox::{Guard, Inbox, News};
-use crate::base::durations::Durations;
 use crate::base::error::{Fatal, StartError};
-use crate::base::request::Life;
-use crate::base::timings::Timings;
+use crate::base::metrics::durations::Durations;
+use crate::base::metrics::timings::Timings;
+use crate::base::requests::request::Life;
 
 /// Writes that are handed over together. A single one needs no allocation.
 pub(crate) type Writes = SmallVec<(Life, Write), 1>;

@@ -352,7 +352,7 @@ impl Submit for OnlyBatches {
     fn order(&mut self, _: Task, batch: Option<&mut Batch>) -> bool {
         batch.is_some()
     }
-    fn keep_up(&mut self, _: crate::base::upkeep::Upkeep, batch: Option<&mut Batch>) -> bool {
+    fn keep_up(&mut self, _: crate::base::requests::upkeep::Upkeep, batch: Option<&mut Batch>) -> bool {
         batch.is_some()
     }
     fn waiting_reads(&self) -> usize {

@@ -10,8 +10,8 @@ use raft_storage::{Storage as _, StorageError, StorageReader as _, Store, StoreO
 
 use super::{Backup, NewBackup, check_lock, newest};
 use crate::base::error::SnapshotFileError;
-use crate::base::layout::{LOG, MARK};
-use crate::base::reserve::Reserve;
+use crate::base::files::layout::{LOG, MARK};
+use crate::base::files::reserve::Reserve;
 use crate::event_loop::open;
 use crate::snapshot::file;
 use crate::workers::data_dir;

@@ -6,7 +6,7 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 use std::time::Instant;
 
-use crate::base::reserve::Reserve;
+use crate::base::files::reserve::Reserve;
 
 /// Most bytes in one write.
 const BUFFER: usize = 1 << 20;

@@ -7,7 +7,7 @@ use raft_node_api::Consistency;
 
 use super::{Backup, NewBackup, write_backup};
 use crate::base::error::{BackupError, SnapshotError, SnapshotFileError};
-use crate::base::view::View;
+use crate::base::requests::view::View;
 use crate::handle::Raft;
 use crate::snapshot::file;
 

@@ -7,8 +7,8 @@ use raft_node_api::protocol::{Request, Response};
 
 use super::audited::AuditedChange;
 use crate::base::error::{SnapshotError, TransferFailure};
-use crate::base::reply::{ReplySink as _, RequestError, Responder};
-use crate::base::request_log::Requester;
+use crate::base::logging::request_log::Requester;
+use crate::base::requests::reply::{ReplySink as _, RequestError, Responder};
 use crate::handle::Raft;
 use crate::server::sink::ConnectionSink;
 

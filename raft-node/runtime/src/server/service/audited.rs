@@ -6,9 +6,9 @@ use parking_lot::Mutex;
 use raft_core::{GroupId, NodeId};
 use raft_node_api::protocol::MemberChange;
 
-use crate::base::audit;
-use crate::base::reply::{Outcome, ReplySink, RequestError};
-use crate::base::request_log::{Requester, shown_name};
+use crate::base::logging::audit;
+use crate::base::logging::request_log::{Requester, shown_name};
+use crate::base::requests::reply::{Outcome, ReplySink, RequestError};
 
 /// Most nodes of each kind that a line names.
 const SHOWN: usize = 16;

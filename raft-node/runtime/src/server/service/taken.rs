@@ -10,9 +10,9 @@ use tokio::sync::OwnedSemaphorePermit;
 
 use super::administer::administer;
 use super::{Handler, respond_later};
-use crate::base::reply::{Outcome, ReplySink as _, RequestError, Responder};
-use crate::base::request::Proposal;
-use crate::base::request_log::Requester;
+use crate::base::logging::request_log::Requester;
+use crate::base::requests::reply::{Outcome, ReplySink as _, RequestError, Responder};
+use crate::base::requests::request::Proposal;
 use crate::handle::Raft;
 use crate::server::quota::{Allowance, TAKEN_BYTES};
 use crate::server::sink::ConnectionSink;

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use raft_net::ClientConnection;
 use raft_node_api::protocol::Request;
 
-use crate::base::request_log::{self, LARGE_BYTES, Load, Requester, Summary};
+use crate::base::logging::request_log::{self, LARGE_BYTES, Load, Requester, Summary};
 
 /// So many requests of a connection are followed at a time. If it has more in progress, these are a sample.
 const SLOTS: usize = 16;

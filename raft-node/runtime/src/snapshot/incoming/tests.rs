@@ -9,7 +9,7 @@ use testkit::eventually_blocking;
 
 use super::super::source::Source;
 use super::*;
-use crate::base::liveness::Presence;
+use crate::base::threads::liveness::Presence;
 
 /// The bytes of a snapshot, and a node that receives it.
 struct Bench {

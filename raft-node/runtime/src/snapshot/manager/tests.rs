@@ -12,8 +12,8 @@ use super::super::holds::tests::follower;
 use super::super::policy::SnapshotPolicy;
 use super::super::writers::{self, Make, Order};
 use super::*;
-use crate::base::cancel::CallOff;
-use crate::base::liveness::Presence;
+use crate::base::threads::cancel::CallOff;
+use crate::base::threads::liveness::Presence;
 
 mod budget;
 

@@ -10,8 +10,8 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 use raft_core::GroupId;
 
-use crate::base::request::{Request, refuse};
-use crate::base::upkeep::Upkeep;
+use crate::base::requests::request::{Request, refuse};
+use crate::base::requests::upkeep::Upkeep;
 use crate::snapshot::manager::Task;
 use crate::workers::applier::{Job, is_small};
 use crate::workers::queries::QUERIES_WITHIN;
@@ -168,7 +168,7 @@ impl Member {
         let (hand_over, given) = channel();
         let member = self.clone();
         let spawned = Builder::new().name("raft-restore".into()).spawn(move || {
-            crate::base::background::yield_to_others();
+            crate::base::threads::background::yield_to_others();
             if let (Ok(job), Some(machine)) = (given.recv(), &member.desk.lock().machine) {
                 // A restore is always done in one go.
                 machine.job(job);

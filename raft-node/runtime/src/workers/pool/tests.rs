@@ -9,8 +9,8 @@ use raft_node_api::{Consistency, Replies, Work};
 
 use super::member::MAX_JOBS;
 use super::*;
-use crate::base::reply::{Outcome, ReplySink, RequestError, Responder};
-use crate::base::request::{ReadRequest, Stopped};
+use crate::base::requests::reply::{Outcome, ReplySink, RequestError, Responder};
+use crate::base::requests::request::{ReadRequest, Stopped};
 use crate::workers::applier::Start;
 use crate::workers::inbox::Inbox;
 

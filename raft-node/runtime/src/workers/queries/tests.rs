@@ -6,7 +6,7 @@ use raft_core::{Entries, LogIndex};
 use raft_node_api::{Consistency, Replies};
 
 use super::*;
-use crate::base::reply::ReplySink;
+use crate::base::requests::reply::ReplySink;
 
 /// Queries that [`Echo`] does not answer promptly, and that make it fail.
 const SLOW: u8 = 254;

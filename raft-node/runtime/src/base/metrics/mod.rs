@@ -1,5 +1,10 @@
 //! The counters of a node and of its groups.
 
+pub(crate) mod checks;
+pub(crate) mod durations;
+pub(crate) mod latency;
+pub(crate) mod timings;
+
 use std::collections::BTreeMap;
 use std::panic::{RefUnwindSafe, UnwindSafe};
 use std::sync::Arc;
@@ -11,8 +16,8 @@ use raft_net::NetMetrics;
 use raft_net::snapshot::SnapshotProgress;
 use raft_storage::StorageMetrics;
 
-use super::durations::Durations;
-use super::timings::Timings;
+use crate::base::metrics::durations::Durations;
+use crate::base::metrics::timings::Timings;
 
 /// Counters of a node's parts. `None` for a storage or transport that the user has provided.
 #[derive(Clone, Debug, Default)]

@@ -6,9 +6,9 @@ use std::io::{self, Read, Write};
 use raft_core::SnapshotMeta;
 use raft_node_api::Cut;
 
-use super::cancel::CallOff;
-use super::liveness::Presence;
-use super::pipe::pipe;
+use crate::base::threads::cancel::CallOff;
+use crate::base::threads::liveness::Presence;
+use crate::base::threads::pipe::pipe;
 
 /// What a snapshot would hold, without a file and without a limit on the rate. Made by [`Raft::view`](crate::Raft::view).
 ///

@@ -10,10 +10,10 @@ use raft_node_api::Consistency;
 use smallvec::SmallVec;
 use tokio::sync::{oneshot, watch};
 
-use super::error::{Fatal, SnapshotError, TransferFailure};
 use super::reply::{RequestError, Responder};
 use super::upkeep::Upkeep;
 use super::view::View;
+use crate::base::error::{Fatal, SnapshotError, TransferFailure};
 
 /// One run of a group on this node, from when it is opened until it is stopped.
 ///

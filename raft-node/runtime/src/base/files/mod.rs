@@ -1,0 +1,8 @@
+//! The data directory: the names in it, its small files and markers, and the free space of its disk.
+
+pub(crate) mod damage;
+pub(crate) mod divergence;
+pub mod layout;
+pub mod recovery_mark;
+pub(crate) mod reserve;
+pub mod small_file;
