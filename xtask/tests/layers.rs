@@ -35,6 +35,8 @@ fn runtime_imports_point_one_way() {
         "event_loop",
         "node_handle",
         "server",
+        "cluster",
+        "repair",
         "node",
         "fuzzing",
     ];
@@ -43,22 +45,7 @@ fn runtime_imports_point_one_way() {
 
 #[test]
 fn cluster_imports_point_one_way() {
-    check(
-        "raft-node/cluster",
-        &[
-            "address",
-            "disk",
-            "route",
-            "status",
-            "trouble",
-            "members",
-            "verify",
-            "repair",
-            "monitoring",
-            "node",
-            "backups",
-        ],
-    );
+    check("raft-node/cluster", &["monitoring", "node"]);
 }
 
 #[test]

@@ -11,7 +11,6 @@ use futures_util::stream::BoxStream;
 use raft_net::ports::Activity;
 use raft_node_api::Consistency;
 use raft_node_cluster::monitoring::{Findings, Health};
-use raft_node_cluster::repair::Repair;
 use raft_node_etcd_proto::etcdserverpb::ResponseHeader;
 use raft_node_kv::auth::{Auth, Caller, Need};
 use raft_node_kv::commands::{AuthFailure, Command, Phase, Progress, Query, Request};
@@ -19,6 +18,7 @@ use raft_node_kv::config::drop_in::PortOptions;
 use raft_node_kv::config::{Access, Right};
 use raft_node_kv::service::{Announcement, Done, Error, KvService};
 use raft_node_runtime::audit;
+use raft_node_runtime::repair::Repair;
 use raft_node_runtime::request_log::{Requester, Summary};
 use tokio::sync::{Semaphore, watch};
 

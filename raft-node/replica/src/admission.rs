@@ -5,7 +5,7 @@ use std::io;
 use raft_net::ClientConnection;
 use raft_node_api::protocol::{Request, Response};
 use raft_node_api::sessions::command_of;
-use raft_node_cluster::status::shards;
+use raft_node_runtime::cluster::status::shards;
 use raft_node_runtime::server::Checker;
 
 use super::clients::is_remote;

@@ -10,7 +10,7 @@ use std::time::Duration;
 use raft_core::{Config, GroupId, NodeId};
 use raft_net::{CongestionControl, Limits, PeerIdentity, TlsIdentity};
 use raft_node_cluster::node::{ClusterNode, Repairs, Settings};
-use raft_node_cluster::repair::{Cause, Repair};
+use raft_node_runtime::repair::{Cause, Repair};
 use raft_node_runtime::server::ServiceLimits;
 use raft_node_runtime::{Advice, Backup, Builder, Raft, SnapshotPolicy, StartError, Survivor, layout};
 use raft_storage::StoreOptions;

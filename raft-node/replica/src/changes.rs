@@ -5,8 +5,8 @@ use std::fmt;
 
 use raft_core::LogIndex;
 use raft_net::harmless;
-use raft_node_cluster::route::Repeat;
 use raft_node_remote::change::{Change, Item, Page};
+use raft_node_runtime::cluster::route::Repeat;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio::time::Instant;

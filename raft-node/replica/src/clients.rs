@@ -13,9 +13,9 @@ use std::sync::Arc;
 
 use raft_node_api::protocol::{Request, Response};
 use raft_node_api::{Consistency, RequestError};
-use raft_node_cluster::route::Router;
-use raft_node_cluster::status::shards::{QUERY, is_query};
 use raft_node_remote::wire;
+use raft_node_runtime::cluster::route::Router;
+use raft_node_runtime::cluster::status::shards::{QUERY, is_query};
 use raft_node_runtime::server::{Taker, Ticket};
 use tokio::runtime::Handle;
 

@@ -13,9 +13,9 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use raft_node_api::protocol::{Request, Response};
 use raft_node_api::sessions::{Route, command_of};
-use raft_node_cluster::Miss;
-use raft_node_cluster::route::{Attempts, Proposer};
-use raft_node_cluster::status::{APP_CLOCK, APP_TIME};
+use raft_node_client::miss::Miss;
+use raft_node_runtime::cluster::route::{Attempts, Proposer};
+use raft_node_runtime::cluster::status::{APP_CLOCK, APP_TIME};
 use tokio::sync::{Notify, watch};
 use tokio::time::timeout_at;
 

@@ -9,22 +9,22 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use raft_core::{Config, GroupId, LogIndex, NodeId};
 use raft_node_cluster::node::ClusterNode;
-use raft_node_cluster::route::{Attempts, Repeat, Router};
+use raft_node_runtime::cluster::route::{Attempts, Repeat, Router};
 use raft_node_runtime::{Backup, BackupError, Fatal, Raft, SnapshotError};
 use tokio::sync::watch;
 use tokio::time::timeout_at;
 
 use super::disk::{ConcurrentReads, OnDisk};
 use super::error::ReplicaError;
-use super::format::Entry;
-use super::members::Addition;
+use super::format::{self, Entry};
+use super::members::{self, Addition};
 use super::replicated::{Replicated, State};
 use super::sessions::Pool;
 use super::shared::Shared;
 use super::verify::{self, VerifyError};
 use super::versions::{self, Gate};
 use super::view::View;
-use super::{format, members, reads, route};
+use super::{reads, route};
 
 /// A node that replicates an [`App`](crate::App), or a [`DiskApp`](crate::DiskApp). Every call works on any member,
 /// whichever leads.

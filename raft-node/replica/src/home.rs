@@ -3,7 +3,7 @@
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, OnceLock};
 
-use raft_node_cluster::status::shards::Report;
+use raft_node_runtime::cluster::status::shards::Report;
 
 use super::error::ReplicaError;
 

@@ -9,8 +9,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use raft_core::{Role, Term};
-use raft_node_cluster::Miss;
-use raft_node_cluster::route::{Attempts, Repeat};
+use raft_node_client::miss::Miss;
+use raft_node_runtime::cluster::route::{Attempts, Repeat};
 use raft_node_runtime::{Raft, RequestError};
 use tokio::time::{sleep, timeout_at};
 

@@ -9,10 +9,11 @@ use raft_node_api::joining::{self, Conflict, Goal, Step};
 use raft_node_api::protocol::{Member, NodeStatus, Request};
 use raft_node_api::{MemberInfo, ShardId};
 use raft_node_client::Forwarder;
-use raft_node_cluster::address::parse_peer_address;
-use raft_node_cluster::members::{Known, Obstacle, Verdict, judge};
-use raft_node_cluster::route::{Attempts, Repeat, Router};
-use raft_node_cluster::{Miss, status};
+use raft_node_client::miss::Miss;
+use raft_node_runtime::cluster::address::parse_peer_address;
+use raft_node_runtime::cluster::members::{Known, Obstacle, Verdict, judge};
+use raft_node_runtime::cluster::route::{Attempts, Repeat, Router};
+use raft_node_runtime::cluster::status;
 use tokio::time::Instant;
 
 use super::error::ReplicaError;

@@ -16,8 +16,8 @@ use raft_net::ClientConnection;
 use raft_node_api::Consistency;
 use raft_node_api::protocol::{Request, Response};
 use raft_node_cluster::node::FutureResponse;
-use raft_node_cluster::route::{LONGEST_PAUSE, Router};
 use raft_node_remote::change::{Found, Page};
+use raft_node_runtime::cluster::route::{LONGEST_PAUSE, Router};
 use tokio::time::{Instant, sleep, timeout_at};
 
 use super::shared::Shared;

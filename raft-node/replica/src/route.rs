@@ -1,12 +1,12 @@
-//! How a replica uses the [route](raft_node_cluster::route) to the leader.
+//! How a replica uses the [route](raft_node_runtime::cluster::route) to the leader.
 
 use std::time::Duration;
 
 use bytes::Bytes;
 use raft_core::NodeId;
 use raft_node_api::Consistency;
-use raft_node_cluster::Miss;
-use raft_node_cluster::route::{Attempts, Policy};
+use raft_node_client::miss::Miss;
+use raft_node_runtime::cluster::route::{Attempts, Policy};
 
 use super::error::ReplicaError;
 

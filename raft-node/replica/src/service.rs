@@ -7,9 +7,9 @@ use std::sync::Arc;
 use bytes::Bytes;
 use raft_net::ClientConnection;
 use raft_node_api::protocol::{Request, Response};
-use raft_node_cluster::backups::Backups;
 use raft_node_cluster::node::{FutureResponse, GroupService};
-use raft_node_cluster::route::Router;
+use raft_node_runtime::backups::Backups;
+use raft_node_runtime::cluster::route::Router;
 use raft_node_runtime::server::{Checker, Taker};
 
 use super::clients::Clients;

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use parking_lot::Mutex;
 use raft_node_api::sessions::{Refused, Session, SessionError};
-use raft_node_cluster::route::Attempts;
+use raft_node_runtime::cluster::route::Attempts;
 use tokio::sync::Semaphore;
 use tokio::time::timeout_at;
 

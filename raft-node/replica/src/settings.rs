@@ -3,8 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use raft_node_cluster::route::Router;
 use raft_node_runtime::SnapshotPolicy;
+use raft_node_runtime::cluster::route::Router;
 
 use super::clients::Clients;
 use super::replicated::{Application, State};

@@ -6,7 +6,7 @@ use std::sync::{Arc, OnceLock};
 
 use raft_node_api::protocol::RESTORED_TERM;
 use raft_node_cluster::node::FutureResponse;
-use raft_node_cluster::status::{APP_REQUIRED_VERSION, APP_REQUIRES_TIME, APP_USES_TIME, APP_VERSION};
+use raft_node_runtime::cluster::status::{APP_REQUIRED_VERSION, APP_REQUIRES_TIME, APP_USES_TIME, APP_VERSION};
 
 use super::checksums::Checksums;
 use super::clock::Clock;

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use raft_core::{GroupId, Membership, NodeId};
 use raft_node_api::protocol::NodeStatus;
-use raft_node_cluster::route::{Repeat, Router};
-use raft_node_cluster::status;
+use raft_node_runtime::cluster::route::{Repeat, Router};
+use raft_node_runtime::cluster::status;
 use tokio::time::Instant;
 
 use super::shared::Shared;

@@ -10,8 +10,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use raft_node_cluster::route::{Repeat, Router};
-use raft_node_cluster::status::uses_time;
+use raft_node_runtime::cluster::route::{Repeat, Router};
+use raft_node_runtime::cluster::status::uses_time;
 use raft_node_runtime::{Raft, RequestError};
 use tokio::sync::watch;
 use tokio::time::sleep;

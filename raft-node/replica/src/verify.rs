@@ -10,10 +10,10 @@ use raft_core::{LogIndex, Membership, NodeId};
 use raft_node_api::protocol::{NodeStatus, Request};
 use raft_node_api::{Consistency, RequestError};
 use raft_node_client::{Client, Error};
-use raft_node_cluster::route::{LONGEST_PAUSE, Repeat, Router};
-use raft_node_cluster::status;
-use raft_node_cluster::verify::{Checksums, against, await_checksum, await_replay, groups};
 use raft_node_runtime::Raft;
+use raft_node_runtime::cluster::route::{LONGEST_PAUSE, Repeat, Router};
+use raft_node_runtime::cluster::status;
+use raft_node_runtime::cluster::verify::{Checksums, against, await_checksum, await_replay, groups};
 
 use super::checksums::Mode;
 use super::error::ReplicaError;

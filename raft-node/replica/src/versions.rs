@@ -8,8 +8,8 @@ use std::collections::BTreeMap;
 use futures_util::future::join_all;
 use raft_core::NodeId;
 use raft_node_api::protocol::Request;
-use raft_node_cluster::route::Attempts;
-use raft_node_cluster::status::app_version;
+use raft_node_runtime::cluster::route::Attempts;
+use raft_node_runtime::cluster::status::app_version;
 use tokio::sync::Mutex;
 use tokio::time::{Instant, timeout_at};
 

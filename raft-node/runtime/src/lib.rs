@@ -25,6 +25,12 @@ mod node_handle;
 
 pub mod server;
 
+#[doc(hidden)]
+pub mod cluster;
+
+#[doc(hidden)]
+pub mod repair;
+
 mod node;
 
 #[cfg(feature = "fuzzing")]
@@ -88,4 +94,6 @@ pub use base::defaults::{INFLIGHT_BYTES, suited};
 #[doc(hidden)]
 pub use base::files::reserve::Reserve;
 #[doc(hidden)]
-pub use base::files::{layout, small_file};
+pub use base::files::{disk, layout, small_file};
+#[doc(hidden)]
+pub use node::backup::serving as backups;

@@ -16,10 +16,10 @@ use parking_lot::Mutex;
 use raft_core::{GroupId, LogId, NodeId};
 use raft_node_api::protocol::{Request, Response};
 use raft_node_api::{Consistency, ShardId};
+use raft_node_client::miss::Miss;
 use raft_node_client::miss::judge;
-use raft_node_cluster::Miss;
-use raft_node_cluster::trouble::FailureKind;
 use raft_node_replica::Replicated;
+use raft_node_runtime::cluster::trouble::FailureKind;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 

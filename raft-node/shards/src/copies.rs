@@ -6,8 +6,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use parking_lot::Mutex;
 use raft_core::GroupId;
 use raft_node_api::ShardId;
-use raft_node_cluster::trouble::FailureKind;
 use raft_node_replica::Replica;
+use raft_node_runtime::cluster::trouble::FailureKind;
 use tokio::sync::{broadcast, watch};
 
 use crate::map::Map;

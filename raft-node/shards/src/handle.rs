@@ -7,8 +7,8 @@ use std::sync::Arc;
 
 use raft_core::NodeId;
 use raft_node_api::ShardId;
-use raft_node_cluster::trouble::Trouble;
 use raft_node_replica::{Remote, Replica, ReplicaError, Replicated};
+use raft_node_runtime::cluster::trouble::Trouble;
 use raft_node_runtime::{Fatal, Raft};
 use tokio::sync::Mutex;
 use tokio::time::Instant;

@@ -66,5 +66,5 @@ pub use builder::ShardsBuilder;
 pub use handle::Shards;
 pub use overview::{NodePlacement, Placement, ShardPlacement};
 pub use raft_node_api::ShardId;
-pub use raft_node_cluster::trouble::Trouble;
+pub use raft_node_runtime::cluster::trouble::Trouble;
 pub use shard::Shard;

@@ -9,10 +9,10 @@ use futures_util::future::join_all;
 use parking_lot::Mutex;
 use raft_core::NodeId;
 use raft_node_api::ShardId;
-use raft_node_cluster::members::{Known, Obstacle, judge};
-use raft_node_cluster::status::fetch_group;
-use raft_node_cluster::trouble::Trouble;
 use raft_node_replica::{ReplicaError, Replicated};
+use raft_node_runtime::cluster::members::{Known, Obstacle, judge};
+use raft_node_runtime::cluster::status::fetch_group;
+use raft_node_runtime::cluster::trouble::Trouble;
 use tokio::time::{Instant, sleep};
 
 use crate::host::Host;

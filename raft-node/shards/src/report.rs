@@ -6,9 +6,9 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use raft_core::{GroupId, NodeId};
 use raft_node_api::ShardId;
-use raft_node_cluster::status::shards::{Group, MAX_PROBLEMS, Problem, Report};
-use raft_node_cluster::trouble::Trouble;
 use raft_node_replica::{App, ReplicaError, Replicated};
+use raft_node_runtime::cluster::status::shards::{Group, MAX_PROBLEMS, Problem, Report};
+use raft_node_runtime::cluster::trouble::Trouble;
 
 use crate::host::Host;
 use crate::map::Map;

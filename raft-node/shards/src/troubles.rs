@@ -9,8 +9,8 @@ use futures_util::future::join_all;
 use parking_lot::Mutex;
 use raft_core::{GroupId, NodeId, Role};
 use raft_node_api::ShardId;
-use raft_node_cluster::trouble::{FailureKind, Trouble};
 use raft_node_replica::Replicated;
+use raft_node_runtime::cluster::trouble::{FailureKind, Trouble};
 
 use crate::condition::{self, Condition, Defect, Defects};
 use crate::copies::CopyState;

@@ -10,7 +10,7 @@ use raft_net::PeerIdentity;
 use raft_node::client::{self, Client, ClientConfig};
 use raft_node::config::ClientFile;
 use raft_node::config::flags::Variables;
-use raft_node_cluster::status::{app_version, is_store};
+use raft_node_runtime::cluster::status::{app_version, is_store};
 use serde_json::json;
 use signal_hook::consts::{SIGINT, SIGTERM};
 use signal_hook::iterator::Signals;

@@ -14,12 +14,12 @@ use raft_node::client::protocol::{Member, MemberChange, NodeStatus};
 use raft_node::client::{Client, ClientConfig, Complaints, Error, Missing};
 use raft_node::config::flags::parse_peer_address;
 use raft_node_api::joining::{self, Conflict, Goal, Step};
-use raft_node_cluster::members::{Known, Obstacle, Verdict, judge};
+use raft_node_runtime::cluster::members::{Known, Obstacle, Verdict, judge};
 use serde_json::json;
 
-use super::commands::reason;
+use super::commands::{self, reason};
 use super::progress::{Amount, Progress};
-use super::{ClientArgs, Done, commands, output, parse_duration};
+use super::{ClientArgs, Done, output, parse_duration};
 
 /// Pause between two attempts to make a change.
 const PAUSE: Duration = Duration::from_millis(200);

@@ -3,11 +3,11 @@
 use anyhow::{Context as _, Result, bail};
 use raft_core::{EntryKind, LogIndex, NodeId, Status};
 use raft_node::{Shortfall, Survivor};
-use raft_node_cluster::repair::Repair;
 use raft_node_kv::auth::{Caller, Change};
 use raft_node_kv::commands::{Command, Phase, Progress};
 use raft_node_kv::{auth, commands};
 use raft_node_runtime::layout;
+use raft_node_runtime::repair::Repair;
 use raft_storage::{Engine, StorageError};
 use serde_json::json;
 

@@ -7,15 +7,14 @@ use anyhow::{Context as _, Result};
 use raft_core::Membership;
 use raft_node::Backup;
 use raft_node::config::NodeConfig;
-use raft_node_cluster::repair::Repair;
 use raft_node_kv::commands::{Phase, new_cluster_id};
 use raft_node_kv::convert_snapshot;
 use raft_node_runtime::Raise;
+use raft_node_runtime::repair::Repair;
 use serde_json::json;
 
-use super::etcd_snapshot;
 use super::progress::{Progress, SNAPSHOT};
-use super::{BackupArgs, Done, RestoreArgs, offline, output};
+use super::{BackupArgs, Done, RestoreArgs, etcd_snapshot, offline, output};
 use crate::daemon::{check_restore, refuse_etcd_data, stopped};
 
 pub(super) fn run(RestoreArgs { backup: args, engine, bump, others }: &RestoreArgs) -> Result<Done> {

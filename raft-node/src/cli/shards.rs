@@ -9,8 +9,8 @@ use raft_core::NodeId;
 use raft_node::Consistency;
 use raft_node::client::protocol::NodeStatus;
 use raft_node::client::{Client, Error};
-use raft_node_cluster::status::app_version;
-use raft_node_cluster::status::shards::{Group, QUERY, Report};
+use raft_node_runtime::cluster::status::app_version;
+use raft_node_runtime::cluster::status::shards::{Group, QUERY, Report};
 
 use super::commands::reason;
 

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use raft_core::NodeId;
 use raft_node::Consistency;
 use raft_node::client::{self, Client};
-use raft_node_cluster::status::shards::Group;
+use raft_node_runtime::cluster::status::shards::Group;
 use serde_json::json;
 
 use super::shards::{Answers, Survey};

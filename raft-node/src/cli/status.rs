@@ -12,13 +12,13 @@ use raft_node::client::Client;
 use raft_node::client::protocol::{NodeStatus, SnapshotTransfer};
 use raft_node_cluster::monitoring::split_brain;
 use raft_node_cluster::monitoring::text::{lacks, size};
-use raft_node_cluster::status::{STORE_BYTES, STORE_KEYS};
+use raft_node_runtime::cluster::status::{STORE_BYTES, STORE_KEYS};
 use serde_json::{Value, json};
 
 use self::problems::Problems;
-use super::commands::reason;
+use super::commands::{self, reason};
 use super::shards::{Answers, Survey};
-use super::{ClientArgs, Done, StatusArgs, commands, output, verify};
+use super::{ClientArgs, Done, StatusArgs, output, verify};
 
 const HEADERS: [&str; 14] = [
     "NODE", "ROLE", "TERM", "LEADER", "START", "COMMIT", "APPLIED", "DURABLE", "LAST", "FREE", "KEYS", "SIZE", "CRL",

@@ -12,9 +12,11 @@ use futures_util::future::join_all;
 use raft_core::NodeId;
 use raft_node::client::protocol::NodeStatus;
 use raft_node::client::{Client, Error};
-use raft_node_cluster::status::{app_version, checksum, computes_checksums, differing_peers, has_begun_checksum};
-use raft_node_cluster::verify::{Checksums, against, await_checksum, await_replay, groups, list};
 use raft_node_kv::Checksum;
+use raft_node_runtime::cluster::status::{
+    app_version, checksum, computes_checksums, differing_peers, has_begun_checksum,
+};
+use raft_node_runtime::cluster::verify::{Checksums, against, await_checksum, await_replay, groups, list};
 use serde_json::{Value, json};
 
 use self::each_shard::Compared;

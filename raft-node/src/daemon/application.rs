@@ -11,12 +11,12 @@ use prometheus_client::registry::Registry;
 use raft_core::Status;
 use raft_net::tcp::ServerIdentity;
 use raft_node::{Checks, Raft};
-use raft_node_cluster::disk::{Disk, Quota, UsedUp};
 use raft_node_cluster::monitoring::Application;
-use raft_node_cluster::status::HAS_HISTORY;
-use raft_node_cluster::status::{STORE_BYTES, STORE_KEYS};
 use raft_node_kv::commands::{Phase, Progress};
 use raft_node_kv::service::{ALARM, KvService};
+use raft_node_runtime::cluster::status::HAS_HISTORY;
+use raft_node_runtime::cluster::status::{STORE_BYTES, STORE_KEYS};
+use raft_node_runtime::disk::{Disk, Quota, UsedUp};
 use tokio::sync::watch;
 
 use super::checks::StoreComparison;

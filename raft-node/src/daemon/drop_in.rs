@@ -16,9 +16,9 @@ use raft_node::config::drop_in::DropIn;
 use raft_node::config::flags::is_same_address;
 use raft_node_client::Dialler;
 use raft_node_cluster::monitoring::Application as _;
-use raft_node_cluster::repair::Repair;
-use raft_node_cluster::status;
+use raft_node_runtime::cluster::status;
 use raft_node_runtime::founding::rules;
+use raft_node_runtime::repair::Repair;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 

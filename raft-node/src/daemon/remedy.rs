@@ -6,7 +6,7 @@ use raft_core::NodeId;
 use raft_node::config::NodeConfig;
 use raft_node::kv::KvError;
 use raft_node::{Fatal, StartError};
-use raft_node_cluster::repair::Cause;
+use raft_node_runtime::repair::Cause;
 
 use super::errors::told;
 

@@ -1,4 +1,4 @@
-//! Runs a node so that damage ends in a [repair](raft_node_cluster::repair) if one is possible.
+//! Runs a node so that damage ends in a [repair](raft_node_runtime::repair) if one is possible.
 
 use std::pin::pin;
 

@@ -9,11 +9,11 @@ use raft_node::config::NodeConfig;
 use raft_node::config::drop_in::DropIn;
 use raft_node_cluster::monitoring::Findings;
 use raft_node_cluster::node::ClusterNode;
-use raft_node_cluster::repair::Repair;
 use raft_node_etcd as etcd;
 use raft_node_kv::commands::Failure;
 use raft_node_kv::commands::Phase;
 use raft_node_kv::service::{Announcement, Duties, KvService};
+use raft_node_runtime::repair::Repair;
 use tokio::sync::Notify;
 
 use super::application::KvApplication;

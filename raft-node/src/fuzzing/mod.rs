@@ -13,13 +13,13 @@ pub use commands::commands;
 pub use config::config;
 pub use frames::{requests, responses};
 pub use raft_core::fuzzing::Target;
-pub use raft_node_cluster::repair::fuzzing::member;
 #[cfg(feature = "program")]
 pub use raft_node_etcd::files::fuzzing::{etcd_files, etcd_members};
 #[cfg(feature = "program")]
 pub use raft_node_etcd::fuzzing::{authority, gateway, grpc};
 pub use raft_node_replica::fuzzing::typed;
 pub use raft_node_runtime::fuzzing::{digest, snapshots};
+pub use raft_node_runtime::repair::fuzzing::member;
 pub use states::states;
 pub use transactions::history;
 

@@ -7,9 +7,8 @@ use std::time::SystemTime;
 
 use prometheus_client::registry::Registry;
 use raft_core::Status;
+use raft_node_runtime::disk::{Disk, Quota, UsedUp};
 use raft_node_runtime::{Checks, Raft};
-
-use crate::disk::{Disk, Quota, UsedUp};
 
 /// The part of monitoring that depends on the state machine. The defaults add nothing.
 ///

@@ -24,6 +24,9 @@ use prometheus_client::registry::Registry;
 use raft_core::Status;
 use raft_net::ports::{Activity, CLIENT_TIMEOUT, OpenFiles, Origin, Places};
 use raft_node_api::protocol::NodeStatus;
+use raft_node_runtime::cluster::status::{
+    APP_REQUIRED_VERSION, APP_VERSION, DIGEST_INDEX, STORE_BYTES, STORE_KEYS, agreed_time_offset,
+};
 use raft_node_runtime::server::{Service, ServiceLimits};
 use raft_node_runtime::{Durations, Raft};
 use tokio::io::{AsyncRead, AsyncWrite};
@@ -38,7 +41,6 @@ use super::probes::{self, Probe};
 use super::shards::Overview;
 use super::status::{counters, links};
 use super::voters::tolerated_failures;
-use crate::status::{APP_REQUIRED_VERSION, APP_VERSION, DIGEST_INDEX, STORE_BYTES, STORE_KEYS, agreed_time_offset};
 
 const HTML: &str = "text/html; charset=utf-8";
 const JSON: &str = "application/json";

@@ -6,13 +6,13 @@ use std::sync::{Arc, OnceLock};
 use parking_lot::Mutex;
 use raft_core::NodeId;
 use raft_net::TlsIdentity;
+use raft_node_runtime::disk::Disk;
+use raft_node_runtime::repair::Repair;
 use raft_node_runtime::{Checks, Raft};
 use tokio::sync::watch;
 
 use super::application::Application;
 use super::shards::{Overview, Shards};
-use crate::disk::Disk;
-use crate::repair::Repair;
 
 /// What is known of a node before it starts.
 pub struct Node {

@@ -7,10 +7,10 @@ use std::time::Duration;
 use bytes::Bytes;
 use raft_node_api::Consistency;
 use raft_node_runtime::Raft;
+use raft_node_runtime::cluster::status;
 use tokio::time::Instant;
 
 use super::findings::{Findings, Problems};
-use crate::status;
 
 /// How long a node may take for its status, or for a linearizable read.
 pub(super) const ANSWER_WITHIN: Duration = Duration::from_secs(2);

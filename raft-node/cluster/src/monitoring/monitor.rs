@@ -11,6 +11,7 @@ use std::time::{Duration, Instant, SystemTime};
 use raft_core::{LogIndex, NodeId, Status};
 use raft_net::Reports;
 use raft_node_runtime::Raft;
+use raft_node_runtime::disk::{Space, UsedUp};
 use tokio::task::JoinHandle;
 
 use self::certificate::Certificate;
@@ -18,7 +19,6 @@ use self::slow_disk::{SlowDisk, Totals};
 use super::findings::{Findings, Problems};
 use super::text::size;
 use super::voters::{Progress, Report, Shortage, Syncs, Voters};
-use crate::disk::{Space, UsedUp};
 
 /// Time between two looks.
 const INTERVAL: Duration = Duration::from_millis(200);

@@ -8,9 +8,9 @@ use prometheus_client::encoding::{DescriptorEncoder, EncodeMetric as _};
 use prometheus_client::metrics::MetricType;
 use prometheus_client::metrics::gauge::ConstGauge;
 use raft_node_api::ShardId;
+use raft_node_runtime::cluster::trouble::{FailureKind, Trouble};
 
 use super::text::one_line;
-use crate::trouble::{FailureKind, Trouble};
 
 /// Most troubles that are named. The others are only counted.
 const MOST_NAMED: usize = 20;

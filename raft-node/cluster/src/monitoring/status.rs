@@ -5,13 +5,13 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use raft_net::Reports;
+use raft_node_runtime::cluster::status::{DIFFERS_FROM, DIGEST_INDEX, STORE_QUOTA};
+use raft_node_runtime::repair::Repair;
 use raft_node_runtime::server::Service;
 use raft_node_runtime::{Checks, Metrics, Raft};
 
 use super::findings::Findings;
 use super::shards::LOCAL_TROUBLES;
-use crate::repair::Repair;
-use crate::status::{DIFFERS_FROM, DIGEST_INDEX, STORE_QUOTA};
 
 type Counters = BTreeMap<String, u64>;
 

@@ -6,10 +6,10 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use raft_core::{LogIndex, NodeId, Role, Status};
+use raft_node_runtime::disk::{Disk, UsedUp};
 use serde::{Deserialize, Serialize};
 
 use super::text::size;
-use crate::disk::{Disk, UsedUp};
 
 /// Difference between clocks, in seconds, from which one is wrong. It judges the dates of clients' certificates.
 const WRONG_CLOCK: u64 = 3600;

@@ -5,9 +5,8 @@ use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use raft_core::{GroupId, LogIndex};
+use raft_node_runtime::disk::{Disk, Space};
 use raft_node_runtime::{GroupStatus, Node, Raft};
-
-use crate::disk::{Disk, Space};
 
 /// Time between two measurements of the disk.
 const INTERVAL: Duration = Duration::from_millis(200);

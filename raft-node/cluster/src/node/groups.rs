@@ -10,12 +10,12 @@ use raft_core::GroupId;
 use raft_net::ClientConnection;
 use raft_node_api::protocol::{Request, Response};
 use raft_node_api::{ShardId, StateMachine};
+use raft_node_runtime::cluster::route::{Policy, Router};
 use raft_node_runtime::server::{Admission, Checker, Service};
 use raft_node_runtime::{GroupError, GroupOptions, Node, Raft, StartError};
 
 use super::ClusterNode;
 use super::service::{self, GroupService};
-use crate::route::{Policy, Router};
 
 type Resolver = Arc<dyn Fn(&str, &Request) -> Result<GroupId, Response> + Send + Sync>;
 

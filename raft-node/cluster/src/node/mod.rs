@@ -28,15 +28,14 @@ use raft_net::founding::Stated;
 use raft_node_api::StateMachine;
 use raft_node_api::protocol::Response;
 use raft_node_client::Dialler;
+use raft_node_runtime::cluster::route::{Policy, Router};
 use raft_node_runtime::layout::Layout;
+use raft_node_runtime::repair::{Cause, Repair};
 use raft_node_runtime::server::{Service, ServiceLimits};
 use raft_node_runtime::{Builder, Node, Raft, StartError};
 pub use service::{FutureResponse, GroupService};
 use tasks::Tasks;
 use tokio::sync::{oneshot, watch};
-
-use crate::repair::{Cause, Repair};
-use crate::route::{Policy, Router};
 
 /// When a node repairs itself. In any case it keeps the record that a repair needs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -161,7 +160,7 @@ impl ClusterNode {
         self.start_monitor(raft, priority);
         let reserve = cfg_select! {
             feature = "monitoring" => self.monitored_reserve(),
-            _ => |disk: crate::disk::Disk| disk.reserve(0),
+            _ => |disk: raft_node_runtime::disk::Disk| disk.reserve(0),
         };
         self.spawn_while_running(raft, FreeSpace::new(node.clone(), raft.clone()).run(data_dir.clone(), reserve));
         self.node.get_or_init(|| node);

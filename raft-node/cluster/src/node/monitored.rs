@@ -5,12 +5,12 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use raft_node_runtime::Raft;
+use raft_node_runtime::disk::Disk;
 use raft_node_runtime::server::Service;
 use tokio::net::TcpListener;
 use tokio::sync::Notify;
 
 use super::ClusterNode;
-use crate::disk::Disk;
 use crate::monitoring::{self, Application, Findings, Monitor, Shards};
 
 pub(super) struct Monitored {

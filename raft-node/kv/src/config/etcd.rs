@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use raft_net::tcp::ServerSettings;
-use raft_node_cluster::address::{parse_listen_address, parse_peer_address};
+use raft_node_runtime::cluster::address::{parse_listen_address, parse_peer_address};
 use serde::Deserialize;
 
 use super::drop_in::PortOptions;

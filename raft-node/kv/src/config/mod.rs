@@ -33,8 +33,8 @@ pub use node::{EngineName, Limits, LogFormat, LogSettings, NodeConfig, Overrides
 use raft_core::NodeId;
 use raft_net::TlsIdentity;
 use raft_net::pki::RevocationList;
-use raft_node_cluster::address;
-pub use raft_node_cluster::address::is_address;
+use raft_node_runtime::cluster::address;
+pub use raft_node_runtime::cluster::address::is_address;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 
@@ -43,7 +43,9 @@ use self::variables::{Naming, Variables};
 /// What the flags of the program `raft-node` share with the files. No part of the library's interface.
 #[doc(hidden)]
 pub mod flags {
-    pub use raft_node_cluster::address::{is_same as is_same_address, parse_listen_address, parse_peer_address};
+    pub use raft_node_runtime::cluster::address::{
+        is_same as is_same_address, parse_listen_address, parse_peer_address,
+    };
 
     pub use super::etcd::{MAX_CONNECTIONS, MAX_REQUEST_BYTES, USUAL_CONNECTIONS};
     pub use super::node::NEW_CLUSTER;

@@ -9,7 +9,7 @@ use std::time::Duration;
 use raft_core::{Lease, NodeId};
 use raft_net::CongestionControl;
 use raft_node_api::MemberInfo;
-use raft_node_cluster::address::{is_same, parse_listen_address, parse_peer_address};
+use raft_node_runtime::cluster::address::{is_same, parse_listen_address, parse_peer_address};
 use raft_node_runtime::server::ServiceLimits;
 use raft_node_runtime::{INFLIGHT_BYTES, SnapshotPolicy, layout, suited};
 use raft_storage::{Engine, JournalOptions};

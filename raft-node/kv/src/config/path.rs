@@ -5,7 +5,7 @@
 
 use std::path::{Path, PathBuf};
 
-use raft_node_cluster::address::{PLACEHOLDER, has_placeholder};
+use raft_node_runtime::cluster::address::{PLACEHOLDER, has_placeholder};
 use raft_node_runtime::layout;
 
 use super::text::is_key_material;

@@ -8,7 +8,7 @@ use std::io::{self, Read as _};
 use std::os::fd::AsFd as _;
 use std::path::Path;
 
-use raft_node_cluster::address::{PLACEHOLDER, has_placeholder};
+use raft_node_runtime::cluster::address::{PLACEHOLDER, has_placeholder};
 use toml::de::{DeTable, DeValue};
 
 use super::variables::{self, Naming};

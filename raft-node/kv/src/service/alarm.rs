@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use raft_node_cluster::disk::UsedUp;
+use raft_node_runtime::disk::UsedUp;
 
 use super::KvService;
 use super::leading::{Setback, leading, propose};

@@ -8,15 +8,14 @@ use std::sync::Arc;
 use bytes::Bytes;
 use raft_node_api::Consistency;
 use raft_node_api::protocol::Response;
-use raft_node_cluster::route::Repeat;
+use raft_node_runtime::cluster::route::Repeat;
 use tokio::time::timeout;
 
 use super::leader::BUSY;
 use super::leases::CONFIRMED_WITHIN;
 use super::{Done, Error, KvService};
-use crate::auth::{Auth, Caller, Need};
-use crate::commands::{AuthFailure, Command, MAX_RENEWALS, Phase, Request};
-use crate::{auth, commands};
+use crate::auth::{self, Auth, Caller, Need};
+use crate::commands::{self, AuthFailure, Command, MAX_RENEWALS, Phase, Request};
 
 impl KvService {
     /// The users and roles as this node has applied them.

@@ -6,7 +6,7 @@
 use std::sync::atomic::{AtomicI64, Ordering};
 
 use raft_node_api::protocol::Response;
-use raft_node_cluster::disk::UsedUp;
+use raft_node_runtime::disk::UsedUp;
 use tokio::sync::watch;
 
 use super::leader::BUSY;

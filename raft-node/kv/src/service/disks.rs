@@ -13,7 +13,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use raft_core::{NodeId, Status};
 use raft_node_api::StateMachine as _;
-use raft_node_cluster::disk::{Disk, Quota, UsedUp};
+use raft_node_runtime::disk::{Disk, Quota, UsedUp};
 
 use super::KvService;
 use super::budget::COPIES;

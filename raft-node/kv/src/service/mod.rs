@@ -43,11 +43,11 @@ use parking_lot::Mutex;
 use raft_core::NodeId;
 use raft_node_api::{Consistency, protocol};
 use raft_node_client::Forwarder;
-use raft_node_cluster::Miss;
-use raft_node_cluster::backups::Backups;
-use raft_node_cluster::disk::Disk;
-use raft_node_cluster::route::{Attempts, LONGEST_PAUSE, Policy, Proposer, Repeat, Router};
+use raft_node_client::miss::Miss;
 use raft_node_runtime::Raft;
+use raft_node_runtime::backups::Backups;
+use raft_node_runtime::cluster::route::{Attempts, LONGEST_PAUSE, Policy, Proposer, Repeat, Router};
+use raft_node_runtime::disk::Disk;
 pub use reads::{Hashed, List, Listed, Memory};
 use serde::de::DeserializeOwned;
 use tokio::sync::watch;
@@ -55,8 +55,10 @@ use tokio::time::{Instant, sleep, timeout_at};
 
 use crate::auth::Caller;
 pub use crate::base::readers::{Sink, Size};
-use crate::commands::{AuthFailure, BRIEF_WORK, Command, Failure, MAX_TOTAL, Phase, Progress, Query, Request, State};
-use crate::{KvMonitor, KvStore, commands};
+use crate::commands::{
+    self, AuthFailure, BRIEF_WORK, Command, Failure, MAX_TOTAL, Phase, Progress, Query, Request, State,
+};
+use crate::{KvMonitor, KvStore};
 
 /// How long a request may take, besides two election timeouts. It waits out an election, because some clients repeat a
 /// write that has failed.

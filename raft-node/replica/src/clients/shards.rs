@@ -11,8 +11,8 @@ use raft_core::{Membership, NodeId};
 use raft_node_api::Consistency;
 use raft_node_api::joining::removal;
 use raft_node_api::protocol::{MemberChange, Request, Response};
-use raft_node_cluster::route::Repeat;
-use raft_node_cluster::status::shards::{HasCopy, Report};
+use raft_node_runtime::cluster::route::Repeat;
+use raft_node_runtime::cluster::status::shards::{HasCopy, Report};
 use raft_node_runtime::server::Ticket;
 use tokio::time::Instant;
 
@@ -98,7 +98,7 @@ impl<A: Application> Clients<A> {
 mod tests {
     use raft_node_api::joining::{addition, promotion, update};
     use raft_node_api::{MemberInfo, ShardId};
-    use raft_node_cluster::status::shards::Group;
+    use raft_node_runtime::cluster::status::shards::Group;
 
     use super::*;
 

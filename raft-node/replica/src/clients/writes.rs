@@ -7,8 +7,8 @@ use bytes::Bytes;
 use raft_node_api::RequestError;
 use raft_node_api::protocol::Response;
 use raft_node_api::sessions::{self, Answer, Envelope, Refused};
-use raft_node_cluster::route::Repeat;
 use raft_node_remote::wire::{self, Place, Submission};
+use raft_node_runtime::cluster::route::Repeat;
 use raft_node_runtime::server::Ticket;
 
 use super::{Clients, refuse};

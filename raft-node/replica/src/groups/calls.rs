@@ -5,7 +5,7 @@
 
 use bytes::Bytes;
 use raft_node_api::Consistency;
-use raft_node_cluster::route::Repeat;
+use raft_node_runtime::cluster::route::Repeat;
 use tokio::time::timeout;
 
 use super::Groups;

@@ -19,9 +19,9 @@ use raft_core::{Config, GroupId, NodeId, Term};
 use raft_node_api::StateMachine;
 use raft_node_api::protocol::{Request, Response};
 use raft_node_cluster::node::{ClusterNode, FutureResponse};
-use raft_node_cluster::route::Router;
-use raft_node_cluster::status::shards::Report;
-use raft_node_cluster::trouble::FailureKind;
+use raft_node_runtime::cluster::route::Router;
+use raft_node_runtime::cluster::status::shards::Report;
+use raft_node_runtime::cluster::trouble::FailureKind;
 use raft_node_runtime::{Fatal, GroupError, GroupOptions, StartError};
 use tokio::sync::{Semaphore, oneshot, watch};
 

@@ -7,15 +7,15 @@ use std::time::{Duration, SystemTime};
 use futures_util::FutureExt as _;
 use futures_util::future::select_ok;
 use raft_core::{GroupId, NodeId};
-use raft_node_cluster::Miss;
-use raft_node_cluster::route::Repeat;
+use raft_node_client::miss::Miss;
+use raft_node_runtime::cluster::route::Repeat;
 
 use super::{TestCluster, TestError, Tested};
 use crate::clock::unix_nanos;
 use crate::handle::Node;
 use crate::route::catch_up;
-use crate::timekeeper::NoTick;
-use crate::{ReplicaError, stamp, timekeeper};
+use crate::timekeeper::{self, NoTick};
+use crate::{ReplicaError, stamp};
 
 /// By how many nanoseconds the clocks of the nodes are ahead of the system's.
 #[derive(Default)]

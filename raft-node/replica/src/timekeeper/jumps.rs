@@ -7,8 +7,8 @@ use std::time::{Duration, Instant};
 
 use futures_util::future::join_all;
 use raft_core::NodeId;
-use raft_node_cluster::route::Router;
-use raft_node_cluster::status;
+use raft_node_runtime::cluster::route::Router;
+use raft_node_runtime::cluster::status;
 use tokio::sync::watch;
 
 use crate::clock::{Clock, Reading, TOLERANCE};

@@ -10,8 +10,8 @@ use std::time::Duration;
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
 use raft_core::{GroupId, Membership, NodeId};
-use raft_node_cluster::route::{LONGEST_PAUSE, Router};
-use raft_node_cluster::status;
+use raft_node_runtime::cluster::route::{LONGEST_PAUSE, Router};
+use raft_node_runtime::cluster::status;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use crate::clock::{Round, Standing};

@@ -3,6 +3,7 @@
 pub(crate) mod directory;
 mod pace;
 mod running;
+pub mod serving;
 
 use std::fs::{File, TryLockError};
 use std::io::{self, Read as _, Write as _};

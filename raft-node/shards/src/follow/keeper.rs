@@ -6,9 +6,9 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use raft_node_api::ShardId;
-use raft_node_cluster::trouble::FailureKind;
 use raft_node_replica::groups::failure_kind;
 use raft_node_replica::{Replica, ReplicaError, Replicated};
+use raft_node_runtime::cluster::trouble::FailureKind;
 use raft_node_runtime::{GroupError, GroupOptions, Raft};
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::{sleep, timeout};

@@ -180,6 +180,6 @@ async fn confirm<A: Replicated>(host: Arc<Host<A>>) {
     while let Err(error) = host.newest_map().await {
         retry.after("get the newest map, without which this node opens no copy of a shard,", None, &error);
         // The call itself has waited for a leader, unless the node has stopped.
-        sleep(raft_node_cluster::route::LONGEST_PAUSE).await;
+        sleep(raft_node_runtime::cluster::route::LONGEST_PAUSE).await;
     }
 }

@@ -11,8 +11,8 @@ use futures_util::{StreamExt as _, stream};
 use raft_core::{GroupId, NodeId};
 use raft_node_api::ShardId;
 use raft_node_api::protocol::{Request, Response};
-use raft_node_cluster::status::fetch;
 use raft_node_replica::Replicated;
+use raft_node_runtime::cluster::status::fetch;
 use tokio::time::{Instant, sleep};
 
 use super::Follower;

@@ -1,11 +1,11 @@
-//! Rebuilds one copy, and replaces a lost node. A damaged node is repaired by [`raft_node_cluster::repair`].
+//! Rebuilds one copy, and replaces a lost node. A damaged node is repaired by [`raft_node_runtime::repair`].
 
 use raft_core::NodeId;
 use raft_node_api::ShardId;
-use raft_node_cluster::repair::Departure;
-use raft_node_cluster::status::{fetch_group, has_vote};
 use raft_node_replica::{ReplicaError, Replicated};
 use raft_node_runtime::GroupError;
+use raft_node_runtime::cluster::status::{fetch_group, has_vote};
+use raft_node_runtime::repair::Departure;
 use tokio::time::{Instant, sleep};
 
 use super::waiting::{PAUSE, failed};

@@ -3,8 +3,8 @@
 use std::path::Path;
 
 use raft_node_api::ShardId;
-use raft_node_cluster::trouble::Trouble;
 use raft_node_replica::{ReplicaError, Replicated};
+use raft_node_runtime::cluster::trouble::Trouble;
 
 use super::folder::{self, Manifest};
 use super::renewal::{Renewal, Seed, check_copies};

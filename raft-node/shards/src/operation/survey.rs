@@ -10,9 +10,9 @@ use futures_util::future::{join, join_all};
 use raft_core::{GroupId, LogId, LogIndex, NodeId, Term};
 use raft_node_api::ShardId;
 use raft_node_api::protocol::{LAST_TERM, Member, NodeStatus};
-use raft_node_cluster::Miss;
-use raft_node_cluster::status::fetch_group;
+use raft_node_client::miss::Miss;
 use raft_node_replica::{ReplicaError, Replicated};
+use raft_node_runtime::cluster::status::fetch_group;
 use tokio::time::{Instant, sleep};
 
 use super::waiting::PAUSE;

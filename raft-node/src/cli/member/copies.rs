@@ -7,7 +7,7 @@ use anyhow::{Context as _, Result, ensure};
 use futures_util::{StreamExt as _, stream};
 use raft_core::NodeId;
 use raft_node::client::Client;
-use raft_node_cluster::status::has_vote;
+use raft_node_runtime::cluster::status::has_vote;
 
 use super::{Got, Operator};
 use crate::cli::output;

@@ -10,7 +10,7 @@ use raft_node::client::protocol::{Member, NodeStatus};
 use raft_node::client::{Client, Error};
 use raft_node::config::flags::parse_peer_address;
 use raft_node_api::joining::{removal, update};
-use raft_node_cluster::members::{Known, Obstacle, Verdict, judge};
+use raft_node_runtime::cluster::members::{Known, Obstacle, Verdict, judge};
 
 use super::{AddArgs, Done, Operator, PAUSE, newest_of, parse_duration};
 use crate::cli::shards::Survey;

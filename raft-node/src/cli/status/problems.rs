@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::{Result, ensure};
 use raft_core::NodeId;
-use raft_node_cluster::status::shards::Problem;
-use raft_node_cluster::verify::list;
+use raft_node_runtime::cluster::status::shards::Problem;
+use raft_node_runtime::cluster::verify::list;
 use serde_json::{Value, json};
 
 use crate::cli::shards::Survey;
@@ -89,7 +89,7 @@ impl<'a> Problems<'a> {
 #[cfg(test)]
 mod tests {
     use raft_node::ShardId;
-    use raft_node_cluster::status::shards::Report;
+    use raft_node_runtime::cluster::status::shards::Report;
 
     use super::*;
     use crate::cli::shards::NoReport;

@@ -5,7 +5,7 @@ use futures_util::{StreamExt as _, stream};
 use raft_core::NodeId;
 use raft_node::client::Client;
 use raft_node::client::protocol::NodeStatus;
-use raft_node_cluster::status::shards::Group;
+use raft_node_runtime::cluster::status::shards::Group;
 
 use super::can_stop;
 use crate::cli::shards::{Answers, Survey};

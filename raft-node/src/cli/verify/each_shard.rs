@@ -6,7 +6,7 @@ use anyhow::{Result, bail, ensure};
 use futures_util::{StreamExt as _, stream};
 use raft_node::ShardId;
 use raft_node::client::Client;
-use raft_node_cluster::verify::{Checksums, groups};
+use raft_node_runtime::cluster::verify::{Checksums, groups};
 use serde_json::{Value, json};
 
 use super::{checksums_as_json, compare, judge};

@@ -15,9 +15,9 @@ use raft_net::durable;
 use raft_node::config::NodeConfig;
 use raft_node::config::drop_in::{DropIn, PeerSchemes};
 use raft_node::config::flags::is_same_address;
-use raft_node_cluster::repair::Repair;
 use raft_node_etcd::files::{DATABASE, Database, Directory, FOLDER, SNAP, V2Keys, WAL};
 use raft_node_etcd::url::{address_of, has_https};
+use raft_node_runtime::repair::Repair;
 
 use super::data_dir::{is_mount_point, made_by_conversion, sync};
 use super::identity::{DEFAULT_ADDRESS, Identity};

@@ -11,9 +11,9 @@ use anyhow::{Context as _, Result, bail};
 use raft_core::LogIndex;
 use raft_net::durable;
 use raft_node::config::NodeConfig;
-use raft_node_cluster::repair::Repair;
 use raft_node_kv::commands::{self, Command};
 use raft_node_runtime::Raise;
+use raft_node_runtime::repair::Repair;
 
 use crate::daemon::layout::FORCED;
 use crate::daemon::{check_recovery, stopped, survivor};

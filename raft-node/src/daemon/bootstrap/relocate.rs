@@ -12,9 +12,9 @@ use std::path::Path;
 
 use anyhow::{Context as _, Result, ensure};
 use raft_net::durable;
-use raft_node_cluster::repair;
 use raft_node_etcd::files::FOLDER;
 use raft_node_runtime::move_own;
+use raft_node_runtime::repair;
 
 use super::data_dir::{is_mount_point, sync};
 use super::placeholder;

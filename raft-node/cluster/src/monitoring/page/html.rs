@@ -5,6 +5,7 @@ use std::time::{Duration, SystemTime};
 use maud::{DOCTYPE, Html, html};
 use raft_core::NodeId;
 use raft_node_api::protocol::NodeStatus;
+use raft_node_runtime::cluster::status::{STORE_BYTES, STORE_KEYS, STORE_QUOTA, app_version, required_version};
 
 use super::problems::{self, Problem, Severity};
 use super::recent::{Chart, WINDOW};
@@ -12,7 +13,6 @@ use super::survey::Survey;
 use super::words::{self, counter};
 use crate::monitoring::names::in_etcds_words;
 use crate::monitoring::text::{lacks, one_line as plain, size};
-use crate::status::{STORE_BYTES, STORE_KEYS, STORE_QUOTA, app_version, required_version};
 
 /// The query of a page that does not refresh itself.
 pub(super) const PAUSED: &str = "paused";

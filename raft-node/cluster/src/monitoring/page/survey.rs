@@ -10,13 +10,13 @@ use raft_net::Reports;
 use raft_net::founding::Stated;
 use raft_node_api::protocol::{Lag, NodeStatus};
 use raft_node_client::Forwarder;
+use raft_node_client::miss::Miss;
+use raft_node_runtime::cluster::status::fetch;
 use raft_node_runtime::{Advice, Raft};
 use tokio::sync::Mutex;
 use tokio::time::Instant;
 
-use crate::Miss;
 use crate::monitoring::shards::Overview;
-use crate::status::fetch;
 
 /// How long a member may take to answer.
 const PATIENCE: Duration = Duration::from_secs(2);

@@ -1,10 +1,10 @@
 //! Figures and counters in words.
 
 use raft_node_api::protocol::NodeStatus;
+use raft_node_runtime::cluster::status::{DIGEST_INDEX, differing_peers};
 
 use crate::monitoring::status::links;
 use crate::monitoring::text::size;
-use crate::status::{DIGEST_INDEX, differing_peers};
 
 /// One of the node's counters. One that it does not have is 0.
 pub(super) fn counter(status: &NodeStatus, key: &str) -> u64 {

@@ -1,6 +1,7 @@
 //! The data directory: the names in it, its small files and markers, and the free space of its disk.
 
 pub(crate) mod damage;
+pub mod disk;
 pub(crate) mod divergence;
 pub mod layout;
 pub mod recovery_mark;

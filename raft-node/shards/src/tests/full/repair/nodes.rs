@@ -1,9 +1,9 @@
 //! Nodes whose disk is corrupt, lost or replaced.
 
 use raft_core::Membership;
-use raft_node_cluster::repair::Departure;
 use raft_node_replica::testing::TestError;
 use raft_node_runtime::Damage;
+use raft_node_runtime::repair::Departure;
 
 use crate::tests::*;
 

@@ -5,10 +5,9 @@ use std::io;
 use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _};
 use std::path::{Path, PathBuf};
 
-use raft_node_runtime::layout::{self, Layout};
-use raft_node_runtime::move_own;
-
 use super::cause::Cause;
+use crate::base::files::layout::{self, Layout};
+use crate::workers::data_dir::move_own;
 
 /// Begins the name of a folder with files that are set aside.
 const PREFIX: &str = "set-aside-";

@@ -3,7 +3,7 @@
 use std::io;
 use std::path::Path;
 
-use raft_node_runtime::layout;
+use super::layout;
 
 /// Bytes that always stay free for the log, which allocates its files in advance and keeps two copies of new entries
 /// for a while. On a disk of less than 2 GiB, an eighth of its size.
@@ -31,11 +31,14 @@ pub enum UsedUp {
 pub struct Quota {
     /// What an operator is told when the quota is reached, after the cause.
     pub advice: &'static str,
+    /// The limit.
     pub limit: u64,
+    /// The size of the state.
     pub used: u64,
 }
 
 impl Quota {
+    /// The bytes by which the state may still grow.
     pub fn left(self) -> u64 {
         self.limit.saturating_sub(self.used)
     }
@@ -44,6 +47,7 @@ impl Quota {
 /// A file system at one moment, in bytes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Disk {
+    /// Its capacity.
     pub size: u64,
     /// No more than the free inodes can hold.
     pub free: u64,
@@ -86,20 +90,22 @@ impl Disk {
 
     /// The free bytes, split at the `reserve`. `None` while inodes are the limit: freed bytes would give no room, and to
     /// free them takes new files, for which the last inodes may be gone.
-    pub(crate) fn space(self, reserve: u64) -> Option<Space> {
+    pub fn space(self, reserve: u64) -> Option<Space> {
         self.scarce_inodes.is_none().then_some(Space { room: self.free.saturating_sub(reserve), reserve })
     }
 }
 
 /// The free bytes of a disk: those that must stay free, and the `room` beyond them.
-#[derive(Clone, Copy)]
-pub(crate) struct Space {
-    pub(crate) room: u64,
+#[derive(Clone, Copy, Debug)]
+pub struct Space {
+    /// The free bytes beyond the reserve.
+    pub room: u64,
     reserve: u64,
 }
 
 impl Space {
-    pub(crate) fn is_short(self) -> bool {
+    /// Whether there is less room than the reserve.
+    pub fn is_short(self) -> bool {
         self.room < self.reserve
     }
 }

@@ -12,9 +12,11 @@ use raft_node_api::{Consistency, RequestError};
 pub use raft_node_client::miss::GivenUp;
 use raft_node_client::miss::{Miss, judge};
 use raft_node_client::{Dialler, Forwarder};
-use raft_node_runtime::{Raft, StartError};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout_at};
+
+use crate::base::error::StartError;
+use crate::handle::Raft;
 
 /// The first pause between two attempts. It doubles up to the longest, which a failover may take in addition.
 const FIRST_PAUSE: Duration = Duration::from_millis(2);

@@ -4,7 +4,7 @@
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
-pub use raft_node_runtime::is_same_address as is_same;
+pub use crate::peers::address::is_same_address as is_same;
 
 pub const PLACEHOLDER: &str = "a placeholder was not filled in, and raft-node expands no variables";
 const EXAMPLE: &str = "must be an address like \"127.0.0.1:7401\"";

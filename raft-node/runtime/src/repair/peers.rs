@@ -9,11 +9,11 @@ use futures_util::stream::FuturesUnordered;
 use raft_core::{GroupId, NodeId};
 use raft_node_api::protocol::{MemberChange, NodeStatus, Request, Response};
 use raft_node_client::{Dialler, Forwarder};
-use raft_node_runtime::founding;
 use tokio::time::Instant;
 
 use super::plan::{Obstacle, is_settled};
-use crate::status;
+use crate::cluster::status;
+use crate::founding;
 
 const TIMEOUT: Duration = Duration::from_secs(2);
 

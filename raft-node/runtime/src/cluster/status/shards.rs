@@ -44,7 +44,7 @@ pub struct Group {
     pub holders: Vec<NodeId>,
 }
 
-/// A [`Trouble`](crate::trouble::Trouble) in words, so that a client can show kinds that are newer than itself. It never
+/// A [`Trouble`](crate::cluster::trouble::Trouble) in words, so that a client can show kinds that are newer than itself. It never
 /// quotes the application's data.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Problem {

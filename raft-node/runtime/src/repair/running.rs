@@ -9,8 +9,6 @@ use raft_core::{LogIndex, Status, Term};
 use raft_net::ClientConnection;
 use raft_node_api::protocol::{Request, Response};
 use raft_node_client::Dialler;
-use raft_node_runtime::Raft;
-use raft_node_runtime::server::Admission;
 use tokio::time::{Instant, sleep};
 
 use super::cause::Cause;
@@ -19,6 +17,8 @@ use super::plan::{self, Obstacle};
 use super::record::{Former, Phase, Record};
 use super::shared::{PAUSE, Repair, now};
 use super::{files, place};
+use crate::handle::Raft;
+use crate::server::Admission;
 
 /// Time between two measurements of the files that are set aside, and between two attempts to write the record.
 const LOOK_AGAIN_AFTER: Duration = Duration::from_secs(5);

@@ -8,12 +8,12 @@ use std::time::{Duration, SystemTime};
 
 use parking_lot::Mutex;
 use raft_core::NodeId;
-use raft_node_runtime::StartError;
-use raft_node_runtime::layout::Layout;
 use tokio::sync::Notify;
 
 use super::files;
 use super::record::{Phase, Record};
+use crate::base::error::StartError;
+use crate::base::files::layout::Layout;
 
 /// Time between two attempts, and between two looks at the running node.
 pub(super) const PAUSE: Duration = Duration::from_millis(200);

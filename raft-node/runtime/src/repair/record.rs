@@ -8,10 +8,10 @@ use std::{fs, io};
 use raft_core::NodeId;
 use raft_net::durable;
 use raft_node_api::MemberInfo;
-use raft_node_runtime::{layout, small_file};
 use serde::{Deserialize, Serialize};
 
 use super::files::is_folder_name;
+use crate::base::files::{layout, small_file};
 
 /// Written by [`small_file::encode`].
 const FILE: &str = layout::MEMBER;

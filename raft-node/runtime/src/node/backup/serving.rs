@@ -9,15 +9,19 @@ use std::thread;
 use std::time::{Duration, Instant, SystemTime};
 
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use raft_core::GroupId;
 use raft_node_api::Consistency;
 use raft_node_api::protocol::{BackupPiece, Request, Response};
-use raft_node_runtime::request_log::Requester;
-use raft_node_runtime::{Raft, SnapshotError, View, audit, write_backup};
 use tokio::sync::{Semaphore, oneshot};
 
-use crate::node::FutureResponse;
+use super::write_backup;
+use crate::base::error::SnapshotError;
+use crate::base::logging::audit;
+use crate::base::logging::request_log::Requester;
+use crate::base::requests::view::View;
+use crate::handle::Raft;
 
 /// Bytes of a piece, except for the last.
 const PIECE: usize = 1 << 20;
@@ -60,7 +64,12 @@ impl Default for Backups {
 
 impl Backups {
     /// Carries out a request for a backup that was admitted. `None` for any other request.
-    pub fn handle(self: &Arc<Self>, raft: &Raft, client: &str, request: &Request) -> Option<FutureResponse> {
+    pub fn handle(
+        self: &Arc<Self>,
+        raft: &Raft,
+        client: &str,
+        request: &Request,
+    ) -> Option<BoxFuture<'static, Response>> {
         let piece = match request {
             Request::Backup { group, piece } if *group == raft.group() => *piece,
             _ => return None,

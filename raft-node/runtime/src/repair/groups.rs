@@ -14,11 +14,11 @@ use raft_core::{GroupId, NodeId};
 use raft_node_api::protocol::{NodeStatus, Request, Response};
 use raft_node_api::{Consistency, joining};
 use raft_node_client::Forwarder;
-use raft_node_runtime::layout;
 use tokio::time::{Instant, sleep};
 
 use super::plan::is_settled;
 use super::shared::PAUSE;
+use crate::base::files::layout;
 
 /// How long a node may take to answer.
 const ANSWER_WITHIN: Duration = Duration::from_secs(2);

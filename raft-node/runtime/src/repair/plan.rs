@@ -5,7 +5,7 @@ use raft_node_api::joining::{Conflict, Goal};
 use raft_node_api::protocol::{MemberChange, NodeStatus};
 
 use super::record::{Former, Record};
-use crate::status::differing_peers;
+use crate::cluster::status::differing_peers;
 
 /// Why a repair does not go on.
 #[derive(Debug, PartialEq, Eq)]

@@ -114,7 +114,7 @@ mod tests {
     use raft_node_api::protocol::Member;
 
     use super::*;
-    use crate::status::{APP_REQUIRED_VERSION, APP_REQUIRES_TIME, APP_USES_TIME, APP_VERSION};
+    use crate::cluster::status::{APP_REQUIRED_VERSION, APP_REQUIRES_TIME, APP_USES_TIME, APP_VERSION};
 
     fn known(identity: Option<u64>) -> Known {
         Known {
