@@ -17,20 +17,21 @@ use raft_storage::StoreOptions;
 use tokio::sync::watch;
 
 use super::advice::{ForReplica, ForShards};
-use super::app::App;
-use super::checksums::Mode;
-use super::disk::{AppError, DiskApp, OnDisk};
 use super::handle::{Node, Replica};
 use super::machine::Machine;
-use super::marker::{Marker, Owner};
 #[cfg(feature = "monitoring")]
 use super::observer::Observer;
-use super::opener::{Opener, blocking};
-use super::replicated::{Replicated, State};
-use super::rights::{Call, Queries, Rights};
 use super::settings::ReplicaSettings;
-use super::shared::Shared;
-use super::{backup, members, route};
+use crate::application::app::App;
+use crate::application::disk::{AppError, DiskApp, OnDisk};
+use crate::application::marker::{Marker, Owner};
+use crate::application::replicated::{Replicated, State};
+use crate::machine::backup;
+use crate::machine::opener::{Opener, blocking};
+use crate::peers::{members, route};
+use crate::port::rights::{Call, Queries, Rights};
+use crate::state::checksums::Mode;
+use crate::state::shared::Shared;
 
 /// Longer timeouts could overflow the clock.
 const LONGEST_TIMEOUT: Duration = Duration::from_hours(365 * 24);

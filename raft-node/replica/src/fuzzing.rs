@@ -7,9 +7,10 @@ use raft_node_api::{Replies, StateMachine};
 use raft_node_remote::wire::{self, Submission};
 use serde::{Deserialize, Serialize};
 
-use super::app::App;
 use super::machine::Machine;
-use super::{admission, clients, format, records};
+use crate::application::app::App;
+use crate::application::{format, records};
+use crate::port::{admission, clients};
 
 /// An application with many kinds of types.
 #[derive(Debug, Default, PartialEq, Serialize, Deserialize)]

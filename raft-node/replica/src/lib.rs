@@ -7,58 +7,24 @@
 #![forbid(unsafe_code)]
 
 mod advice;
-mod disk;
 mod error;
-mod format;
-mod marker;
-mod stamp;
-mod view;
 
-mod app;
-mod clock;
-mod events;
-mod feed;
-mod home;
-mod long_work;
-mod owners;
-mod records;
-mod route;
+mod application;
 
-mod replicated;
-
-mod checksums;
-mod readers;
-mod reads;
-
-mod shared;
+mod state;
 
 mod machine;
-mod members;
 #[cfg(feature = "monitoring")]
 mod observer;
-mod peer_changes;
-mod rights;
-mod sessions;
-mod survey;
 
-mod backup;
-mod opener;
-mod timekeeper;
-mod verify;
-mod versions;
+mod peers;
 
-mod clients;
-
-mod admission;
+mod port;
 
 mod handle;
-mod service;
-
 mod settings;
 
 mod builder;
-mod changes;
-mod leadership;
 
 #[doc(hidden)]
 pub mod groups;
@@ -72,22 +38,22 @@ mod tests;
 #[doc(hidden)]
 pub mod fuzzing;
 
-pub use app::App;
-pub use builder::ReplicaBuilder;
-pub use changes::Changes;
-pub use disk::{
+pub use application::app::App;
+pub use application::disk::{
     AppError, BackgroundChecksum, BackgroundReads, ConcurrentReads, DiskApp, OnDisk, Record, SnapshotWriter,
 };
+pub use application::format::{checksum, snapshot_checksum};
+pub use application::replicated::Replicated;
+pub use builder::ReplicaBuilder;
 pub use error::ReplicaError;
-pub use format::{checksum, snapshot_checksum};
 pub use handle::Replica;
+pub use handle::changes::Changes;
 #[doc(hidden)]
 pub use handle::checksum_request;
-pub use leadership::Leadership;
+pub use handle::leadership::Leadership;
+pub use peers::verify::VerifyError;
+pub use port::rights::{Admin, Call, Queries};
 pub use raft_core::{LogIndex, NodeId, Role};
 pub use raft_net::{CongestionControl, TlsIdentity, pki};
 pub use raft_node_remote::{Change, EventError, Remote, RemoteChanges, RemoteOptions};
-pub use replicated::Replicated;
-pub use rights::{Admin, Call, Queries};
-pub use verify::VerifyError;
-pub use view::View;
+pub use state::view::View;

@@ -7,8 +7,8 @@ use raft_core::Status;
 use raft_node_cluster::monitoring::Application;
 use raft_node_runtime::{Checks, Raft};
 
-use super::long_work::Work;
-use super::shared::Shared;
+use crate::state::long_work::Work;
+use crate::state::shared::Shared;
 
 pub(super) struct Observer {
     shared: Arc<Shared>,

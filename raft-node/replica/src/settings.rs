@@ -6,11 +6,11 @@ use std::time::Duration;
 use raft_node_runtime::SnapshotPolicy;
 use raft_node_runtime::cluster::route::Router;
 
-use super::clients::Clients;
-use super::replicated::{Application, State};
-use super::rights::Rights;
-use super::service::ReplicaService;
-use super::shared::Shared;
+use crate::application::replicated::{Application, State};
+use crate::port::clients::Clients;
+use crate::port::rights::Rights;
+use crate::port::service::ReplicaService;
+use crate::state::shared::Shared;
 
 /// Long enough for an election, and for the first start, at which a node waits 5 s for peers that are missing.
 const TIMEOUT: Duration = Duration::from_secs(30);

@@ -9,11 +9,11 @@ use raft_node_runtime::cluster::route::Repeat;
 use tokio::time::timeout;
 
 use super::Groups;
-use crate::clients::{Checked, WAIT_FOR};
+use crate::application::replicated::Replicated;
 use crate::error::ReplicaError;
 use crate::handle::Replica;
-use crate::replicated::Replicated;
-use crate::rights::Queried;
+use crate::port::clients::{Checked, WAIT_FOR};
+use crate::port::rights::Queried;
 
 impl<A: Replicated> Groups<A> {
     /// Has an encoded command applied at most once, through this node's `copy`. Returns the encoded reply.

@@ -3,10 +3,10 @@
 use raft_core::NodeId;
 
 use super::Groups;
+use crate::application::replicated::Replicated;
 use crate::error::ReplicaError;
 use crate::handle::Replica;
-use crate::members::{self, Addition};
-use crate::replicated::Replicated;
+use crate::peers::members::{self, Addition};
 
 impl<A: Replicated> Groups<A> {
     /// Does in the group of `copy` what [`Replica::add_voter`] does, or with `in_place_of` [`Replica::replace_member`].

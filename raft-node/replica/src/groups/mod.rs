@@ -26,22 +26,22 @@ use raft_node_runtime::{Fatal, GroupError, GroupOptions, StartError};
 use tokio::sync::{Semaphore, oneshot, watch};
 
 use self::folder::Folder;
-use crate::app::App;
+use crate::application::app::App;
+use crate::application::marker::Owner;
+use crate::application::replicated::{Replicated, State};
 use crate::builder::ReplicaBuilder;
-use crate::checksums::Mode;
 use crate::error::ReplicaError;
 use crate::handle::{Node, Replica};
-use crate::home::Home;
+pub use crate::machine::opener::Opener;
+use crate::machine::opener::blocking;
 use crate::machine::{Failure, Machine};
-use crate::marker::Owner;
-pub use crate::opener::Opener;
-use crate::opener::blocking;
-use crate::replicated::{Replicated, State};
-use crate::rights::Queries;
+pub use crate::peers::verify::verify_as_client;
+use crate::peers::{route, timekeeper};
+use crate::port::rights::Queries;
 use crate::settings::ReplicaSettings;
-use crate::shared::Shared;
-pub use crate::verify::verify_as_client;
-use crate::{route, timekeeper};
+use crate::state::checksums::Mode;
+use crate::state::home::Home;
+use crate::state::shared::Shared;
 
 /// Most applications that are being opened at a time. Each takes one of the runtime's threads for blocking work.
 const OPENED_AT_A_TIME: usize = 16;

@@ -12,7 +12,7 @@ use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 
 use super::*;
-use crate::disk::{DiskApp, OnDisk, Record, SnapshotWriter};
+use crate::application::disk::{DiskApp, OnDisk, Record, SnapshotWriter};
 
 #[cfg(target_os = "linux")]
 mod fairness;

@@ -11,11 +11,12 @@ use raft_node_client::miss::Miss;
 use raft_node_runtime::cluster::route::Repeat;
 
 use super::{TestCluster, TestError, Tested};
-use crate::clock::unix_nanos;
+use crate::ReplicaError;
+use crate::application::stamp;
 use crate::handle::Node;
-use crate::route::catch_up;
-use crate::timekeeper::{self, NoTick};
-use crate::{ReplicaError, stamp};
+use crate::peers::route::catch_up;
+use crate::peers::timekeeper::{self, NoTick};
+use crate::state::clock::unix_nanos;
 
 /// By how many nanoseconds the clocks of the nodes are ahead of the system's.
 #[derive(Default)]

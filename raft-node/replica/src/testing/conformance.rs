@@ -11,9 +11,10 @@ use raft_core::{EntryKind, LogIndex, Segment, Term};
 use raft_node_api::sessions::{Route, Session, SessionLimits, Sessions};
 use raft_node_api::{Replies, conformance};
 
-use crate::format::Entry;
+use crate::application::format::{self, Entry};
+use crate::application::stamp;
 use crate::machine::Machine;
-use crate::{AppError, DiskApp, OnDisk, format, stamp};
+use crate::{AppError, DiskApp, OnDisk};
 
 /// Checks that a [`DiskApp`] keeps its contract, without a cluster.
 ///

@@ -4,9 +4,9 @@ use std::assert_matches;
 
 use serde::{Deserialize, Serialize};
 
-use crate::app::App;
+use crate::application::app::App;
+use crate::application::format;
 use crate::error::ReplicaError;
-use crate::format;
 
 #[derive(Serialize, Deserialize)]
 struct Board;
@@ -40,14 +40,14 @@ fn encoded(command: &Command) -> Vec<u8> {
 #[test]
 fn a_command_that_names_its_fields_by_position_is_encoded_anew() {
     let by_position = [&format::COMMAND[..], b"\x81\x00\x91\x01"].concat();
-    assert_eq!(crate::clients::normalise::<Board>(&by_position), Ok((ONE, encoded(&ONE))));
+    assert_eq!(crate::port::clients::normalise::<Board>(&by_position), Ok((ONE, encoded(&ONE))));
 }
 
 #[test]
 fn a_command_gets_the_fields_that_it_leaves_out_unless_it_grows_too_much() {
     let normalise = |empty_notes: u16| {
         let list = [&b"\xdc"[..], &empty_notes.to_be_bytes(), &vec![0x80; empty_notes.into()]].concat();
-        crate::clients::normalise::<Board>(&[&format::COMMAND[..], b"\x81\xa5Notes", &list].concat())
+        crate::port::clients::normalise::<Board>(&[&format::COMMAND[..], b"\x81\xa5Notes", &list].concat())
     };
     assert_eq!(normalise(1).unwrap().1, encoded(&Command::Notes(vec![Note::default()])));
     assert_matches!(normalise(1000).map(drop), Err(ReplicaError::Refused(why)) if why.contains("more than"));

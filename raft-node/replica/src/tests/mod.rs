@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use crate::app::App;
+use crate::application::app::App;
 
 const HOUR: Duration = Duration::from_hours(1);
 

@@ -2,8 +2,8 @@
 
 use parking_lot::RwLock;
 
-use crate::app::App;
-use crate::replicated::Application;
+use crate::application::app::App;
+use crate::application::replicated::Application;
 use crate::tests::Alarms;
 
 #[test]

@@ -11,13 +11,13 @@ use raft_node_api::{Replies, StateMachine};
 use raft_node_runtime::StartError;
 
 use super::{Alarms, Command, HOUR};
-use crate::app::App;
-use crate::disk::{AppError, DiskApp, OnDisk, Record, SnapshotWriter};
-use crate::feed::Next;
+use crate::application::app::App;
+use crate::application::disk::{AppError, DiskApp, OnDisk, Record, SnapshotWriter};
+use crate::application::{format, stamp};
 use crate::machine::{Failure, Machine};
-use crate::shared::Shared;
+use crate::state::feed::Next;
+use crate::state::shared::Shared;
 use crate::testing::check_disk_app;
-use crate::{format, stamp};
 
 /// Alarms and records in one file, which each commit replaces.
 struct AlarmFile<const USES_TIME: bool> {

@@ -11,12 +11,12 @@ use raft_node_remote::wire::{Place, Submission};
 use raft_node_remote::{RemoteOptions, wire};
 use testkit::{TIMEOUT, eventually};
 
-use crate::format::Entry;
+use crate::application::format::{self, Entry};
+use crate::application::stamp;
 use crate::handle::Replica;
-use crate::rights::{Call, Queries};
+use crate::port::rights::{Call, Queries};
 use crate::testing::TestCluster;
 use crate::tests::{Alarms, Command};
-use crate::{format, stamp};
 
 const NOTE: Command = Command::Note(1);
 

@@ -3,7 +3,7 @@
 use testkit::{eventually, soon};
 use tokio::sync::{mpsc, oneshot};
 
-use crate::format;
+use crate::application::format;
 use crate::testing::TestCluster;
 use crate::tests::{Alarms, Command};
 

@@ -1,0 +1,10 @@
+//! What a replica asks of the other members: commands, membership changes, versions, checksums and the time.
+
+pub(crate) mod members;
+pub(crate) mod peer_changes;
+pub(crate) mod route;
+pub(crate) mod sessions;
+pub(crate) mod survey;
+pub(crate) mod timekeeper;
+pub(crate) mod verify;
+pub(crate) mod versions;

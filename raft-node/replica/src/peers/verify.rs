@@ -1,0 +1,130 @@
+//! Compares the checksums of all members' states, at one index.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::future::join_all;
+use raft_core::{LogIndex, Membership, NodeId};
+use raft_node_api::protocol::{NodeStatus, Request};
+use raft_node_api::{Consistency, RequestError};
+use raft_node_client::{Client, Error};
+use raft_node_runtime::Raft;
+use raft_node_runtime::cluster::route::{LONGEST_PAUSE, Repeat, Router};
+use raft_node_runtime::cluster::status;
+use raft_node_runtime::cluster::verify::{Checksums, against, await_checksum, await_replay, groups};
+
+use super::members::settled;
+use super::survey::{status_in, status_of};
+use crate::application::format::Entry;
+use crate::error::ReplicaError;
+use crate::state::checksums::Mode;
+use crate::state::shared::Shared;
+
+/// Why [`Replica::verify`](crate::Replica::verify) has not found all states equal.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum VerifyError {
+    /// The checksums differ.
+    #[error("the states differ: {}", against(groups))]
+    #[non_exhaustive]
+    Differ {
+        /// The nodes that agree with each other. The largest group comes last.
+        groups: Vec<Vec<NodeId>>,
+    },
+    /// Some members have no checksum. The others agree.
+    #[error("{}", nodes.iter().map(|(node, why)| format!("node {node} is not compared: {why}")).collect::<Vec<_>>().join("; "))]
+    #[non_exhaustive]
+    NotCompared {
+        /// These members, each with the reason.
+        nodes: BTreeMap<NodeId, String>,
+    },
+    /// The members could not be asked.
+    #[error(transparent)]
+    Replica(#[from] ReplicaError),
+}
+
+/// Has the node compute checksums once it has applied all that was committed before its start.
+pub(crate) async fn end_replay(raft: Raft, shared: Arc<Shared>) {
+    let mut leader = raft.leader();
+    while leader.wait_for(Option::is_some).await.is_ok() {
+        match raft.read(Bytes::new(), Consistency::Linearizable).await {
+            Ok(_) => return shared.checksums.set_mode(Mode::Live),
+            Err(RequestError::ShuttingDown) => return,
+            Err(_) => tokio::time::sleep(LONGEST_PAUSE).await,
+        }
+    }
+}
+
+/// Puts the request with this `id` into the log, once the `members` will answer it.
+async fn request(router: &Router, shared: &Shared, members: &Membership, id: u32) -> Result<(), ReplicaError> {
+    let fetch = |member| status_of(router, shared, members, member);
+    let is_ready = async |member| await_replay(|| fetch(member), router.policy.timeout).await;
+    join_all(members.members().into_iter().map(is_ready)).await;
+    let request = Request::Write { group: router.raft.group(), command: Entry::checksum(id) };
+    // A copy would have some nodes answer for a later index than others.
+    let Err(given_up) = router.begin(Repeat::Never).at_leader(&request, &router.raft).await else { return Ok(()) };
+    if given_up.doubt.is_some() {
+        // The leader answers only after a checksum for which commands wait, and that may take longer than the timeout.
+        let statuses = join_all(members.members().into_iter().map(fetch)).await;
+        if statuses.iter().flatten().any(|status| status::has_begun_checksum(status, id)) {
+            return Ok(());
+        }
+    }
+    Err(given_up.into())
+}
+
+pub(crate) async fn verify(router: &Router, shared: &Shared) -> Result<LogIndex, VerifyError> {
+    // First, since a node cannot catch up while it computes a checksum for which commands wait.
+    let members = settled(router.begin(Repeat::Harmless)).await?.membership;
+    let id = rand::random();
+    request(router, shared, &members, id).await?;
+    compare(&members, id, router.policy.timeout, |member| status_of(router, shared, &members, member)).await
+}
+
+/// Compares the voters of the group of `client`. The node of `router` need not be one of them.
+///
+/// # Errors
+/// As for [`Replica::verify`](crate::Replica::verify).
+pub async fn verify_as_client(router: &Router, client: &Client) -> Result<LogIndex, VerifyError> {
+    let failed = |error| match error {
+        Error::BadRequest(why) | Error::ChangeRefused { later: false, why } => ReplicaError::Refused(why),
+        error => ReplicaError::Unavailable(error.to_string()),
+    };
+    let mut voters = client.current_status().await.map_err(failed)?.members;
+    voters.retain(|_, member| !member.is_learner());
+    let members = voters
+        .iter()
+        .fold(Membership::of_voters(voters.keys().copied()), |all, (id, voter)| all.with_identity(*id, voter.identity));
+    let fetch = |member| status_in(router, client.group_id(), member);
+    let is_ready = async |member| await_replay(|| fetch(member), router.policy.timeout).await;
+    join_all(members.members().into_iter().map(is_ready)).await;
+    let id = rand::random();
+    match client.write(Entry::checksum(id)).await {
+        // The members tell whether they have got the request.
+        Ok(_) | Err(Error::OutcomeUnknown { .. }) => compare(&members, id, router.policy.timeout, fetch).await,
+        Err(error) => Err(failed(error).into()),
+    }
+}
+
+/// Waits for the checksums that the request with this `id` has asked for, and compares them.
+async fn compare<F: Future<Output = Result<NodeStatus, String>>>(
+    members: &Membership,
+    id: u32,
+    timeout: Duration,
+    fetch: impl Fn(NodeId) -> F,
+) -> Result<LogIndex, VerifyError> {
+    let ask = async |member| {
+        let done = await_checksum(|| fetch(member), members.identity(member), id, timeout).await;
+        (member, done.and_then(|done| status::checksum(&done).ok_or_else(|| "it has no checksum".to_owned())))
+    };
+    let checksums: Checksums = join_all(members.members().into_iter().map(ask)).await.into_iter().collect();
+    let groups = groups(&checksums);
+    if groups.len() > 1 {
+        return Err(VerifyError::Differ { groups });
+    }
+    let index = checksums.values().flatten().map(|(index, _)| LogIndex(*index)).next();
+    let nodes: BTreeMap<_, _> = checksums.into_iter().filter_map(|(node, found)| Some((node, found.err()?))).collect();
+    index.filter(|_| nodes.is_empty()).ok_or(VerifyError::NotCompared { nodes })
+}

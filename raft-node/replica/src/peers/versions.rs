@@ -1,0 +1,90 @@
+//! Holds back a command until all members have the version of the application that it needs.
+//!
+//! When they have, an entry puts that on record, ahead of the command. From then on nobody is asked any more, so the
+//! command also works while a member is down, and a node that goes back stops before it meets the command.
+
+use std::collections::BTreeMap;
+
+use futures_util::future::join_all;
+use raft_core::NodeId;
+use raft_node_api::protocol::Request;
+use raft_node_runtime::cluster::route::Attempts;
+use raft_node_runtime::cluster::status::app_version;
+use tokio::sync::Mutex;
+use tokio::time::{Instant, timeout_at};
+
+use super::members::settled;
+use super::route::catch_up;
+use super::survey::status_of;
+use crate::application::format::Entry;
+use crate::error::ReplicaError;
+use crate::state::shared::Shared;
+
+/// The version of each member, or why it is not known.
+type Versions = BTreeMap<NodeId, Result<u32, String>>;
+
+#[derive(Default)]
+pub(crate) struct Gate {
+    /// The last answers, and when the members were asked for them. Commands that wait together share one survey.
+    last: Mutex<Option<(Instant, Versions)>>,
+}
+
+impl Gate {
+    /// Returns once the log requires `version`, or a later one.
+    pub(crate) async fn require(
+        &self,
+        mut attempts: Attempts<'_>,
+        shared: &Shared,
+        version: u32,
+    ) -> Result<(), ReplicaError> {
+        let called = Instant::now();
+        // The entry may be in the log, and not applied here yet.
+        catch_up(&mut attempts).await?;
+        let late = |_| ReplicaError::Unavailable("the members have not told their versions in time".to_owned());
+        let mut last = timeout_at(attempts.end, self.last.lock()).await.map_err(late)?;
+        if shared.events.required_version() >= version {
+            return Ok(());
+        }
+        last.take_if(|(asked, _)| *asked < called);
+        let (_, versions) = match &mut *last {
+            Some(known) => known,
+            none => none.insert((Instant::now(), survey(attempts.aside(), shared).await?)),
+        };
+        check(versions, version)?;
+        let request = Request::Write { group: attempts.router.raft.group(), command: Entry::require_version(version) };
+        attempts.at_leader(&request, &attempts.router.raft).await?;
+        catch_up(&mut attempts).await.map(drop)
+    }
+}
+
+/// The lowest version among the members.
+pub(crate) async fn oldest(attempts: Attempts<'_>, shared: &Shared) -> Result<u32, ReplicaError> {
+    let versions = survey(attempts, shared).await?;
+    Ok(versions.into_values().map(Result::unwrap_or_default).min().unwrap_or(0))
+}
+
+async fn survey(attempts: Attempts<'_>, shared: &Shared) -> Result<Versions, ReplicaError> {
+    let router = attempts.router;
+    let members = settled(attempts).await?.membership;
+    let ask = async |member| {
+        let status = status_of(router, shared, &members, member).await;
+        (member, status.map(|status| app_version(&status).unwrap_or(0)))
+    };
+    Ok(join_all(members.members().into_iter().map(ask)).await.into_iter().collect())
+}
+
+fn check(versions: &Versions, needed: u32) -> Result<(), ReplicaError> {
+    let lacking: Vec<_> = versions
+        .iter()
+        .filter_map(|(member, version)| match version {
+            Ok(version) if *version >= needed => None,
+            Ok(version) => Some(format!("node {member} has version {version}")),
+            Err(why) => Some(format!("the version of node {member} is not known ({why})")),
+        })
+        .collect();
+    if lacking.is_empty() {
+        return Ok(());
+    }
+    let lacking = lacking.join(", and ");
+    Err(ReplicaError::Refused(format!("the command needs version {needed} on all members, but {lacking}")))
+}

@@ -1,0 +1,190 @@
+//! The commands of clients. The leader alone decides about them, since another node may run an older program.
+
+use std::sync::Arc;
+use std::time::Instant;
+
+use bytes::Bytes;
+use raft_node_api::RequestError;
+use raft_node_api::protocol::Response;
+use raft_node_api::sessions::{self, Answer, Envelope, Refused};
+use raft_node_remote::wire::{self, Place, Submission};
+use raft_node_runtime::cluster::route::Repeat;
+use raft_node_runtime::server::Ticket;
+
+use super::{Clients, refuse};
+use crate::application::format;
+use crate::application::owners::{FIRST_OWNER, Owner};
+use crate::application::replicated::Application;
+use crate::error::ReplicaError;
+use crate::port::rights::guarded;
+
+/// The node's encoding of a command may be so many times as long as the client's, plus [`GROWTH_BYTES`]. It has the fields that
+/// an older client leaves out. Without a limit, a list of empty structs would grow a hundredfold before any right is checked.
+const GROWTH_FACTOR: usize = 8;
+const GROWTH_BYTES: usize = 4 << 10;
+
+/// A command that its client may submit.
+struct Allowed {
+    /// `None` if the client asks for a session.
+    place: Option<Place>,
+    checked: Checked,
+}
+
+/// A command that is fit for the log, and what it has to wait for.
+pub(crate) struct Checked {
+    pub(crate) command: Vec<u8>,
+    pub(crate) version: u32,
+    pub(crate) needs_time: bool,
+}
+
+impl Checked {
+    /// Checks the command that a caller has `sent`. `check_rights` sees it as the nodes will apply it.
+    pub(crate) fn of<A: Application>(
+        sent: &[u8],
+        check_rights: impl FnOnce(&A::Command) -> Result<(), ReplicaError>,
+    ) -> Result<Self, ReplicaError> {
+        guarded("the application's check of the command", || {
+            let (command, bytes) = normalise::<A>(sent)?;
+            check_rights(&command)?;
+            let needs_time = A::USES_TIME && A::needs_time(&command);
+            Ok(Checked { command: bytes, version: A::needs(&command), needs_time })
+        })
+    }
+}
+
+/// Decodes a client's command, and returns it with the bytes for the log.
+///
+/// Those bytes are the node's own encoding. `MessagePack` can also name a field or a variant by its position, which another
+/// version of the application would read as another one.
+pub(crate) fn normalise<A: Application>(sent: &[u8]) -> Result<(A::Command, Vec<u8>), ReplicaError> {
+    let refused = |what, why| ReplicaError::Refused(format!("the command cannot be {what}: {why}"));
+    let command = wire::decode_untrusted(format::COMMAND, sent).map_err(|why| refused("decoded", why))?;
+    let limit = GROWTH_FACTOR * sent.len() + GROWTH_BYTES;
+    let bytes = wire::encode_within(limit, &format::COMMAND, &command)
+        .map_err(|why| refused("encoded with all its fields", why))?;
+    if bytes == sent {
+        return Ok((command, bytes));
+    }
+    drop(command);
+    // The rights are checked on the command that the nodes will apply.
+    let command = wire::decode_untrusted(format::COMMAND, &bytes).map_err(|why| refused("decoded again", why))?;
+    Ok((command, bytes))
+}
+
+impl<A: Application> Clients<A> {
+    /// Proposes the commands in one batch. A command that has to wait for something gets a task of its own.
+    pub(super) fn submit(self: &Arc<Self>, writes: Vec<(Ticket, Bytes)>) {
+        let Some((first, _)) = writes.first() else { return };
+        if !self.leads() {
+            return writes.into_iter().for_each(|(ticket, _)| self.redirect(ticket));
+        }
+        let owner = Owner::named(first.caller());
+        let mut proposals = Vec::with_capacity(writes.len());
+        for (ticket, body) in writes {
+            let allowed = match self.allow(ticket.caller(), &body) {
+                Ok(allowed) => allowed,
+                Err(refusal) => {
+                    refuse(ticket, refusal);
+                    continue;
+                }
+            };
+            let own_place = allowed.place.filter(|place| self.owners.cached(place.session) == Some(owner));
+            match own_place
+                .filter(|_| self.is_required(allowed.checked.version))
+                .map(|place| self.entry(place, &allowed))
+            {
+                Some(Ok(entry)) => proposals.push(ticket.propose(entry)),
+                Some(Err(refusal)) => refuse(ticket, refusal),
+                None => _ = tokio::spawn(self.clone().submit_slowly(ticket, owner, allowed)),
+            }
+        }
+        if !proposals.is_empty() {
+            self.router.raft.propose_batch(proposals);
+        }
+    }
+
+    fn leads(&self) -> bool {
+        *self.router.raft.leader().borrow() == Some(self.router.raft.id())
+    }
+
+    fn is_required(&self, version: u32) -> bool {
+        version == 0 || version <= self.shared.events.required_version()
+    }
+
+    fn allow(&self, caller: &str, body: &[u8]) -> Result<Allowed, ReplicaError> {
+        self.rights.check_served(self.caller(caller))?;
+        let Some(Submission { place, command }) = Submission::decode(body) else {
+            return Err(ReplicaError::Refused("this node does not know the kind of request".to_owned()));
+        };
+        if place.is_some_and(|place| place.serial >= FIRST_OWNER) {
+            return Err(ReplicaError::Refused("the serial number is too high".to_owned()));
+        }
+        let checked = Checked::of::<A>(command, |command| self.rights.check_submit(self.caller(caller), command))?;
+        Ok(Allowed { place, checked })
+    }
+
+    /// The log entry for a command. Its session keeps only the newest reply.
+    fn entry(&self, Place { session, serial }: Place, allowed: &Allowed) -> Result<Bytes, ReplicaError> {
+        let clock = &self.shared.clock;
+        if allowed.checked.needs_time && !clock.is_on() {
+            return Err(ReplicaError::Unavailable(format!("the agreed time is not on: {}", clock.obstacle.lock())));
+        }
+        let ticket = sessions::Ticket { session, serial, first_unanswered: serial };
+        let entry = Envelope::Command { ticket, command: &allowed.checked.command }.encode();
+        clock.stamp(entry).map_err(|unheard| ReplicaError::Unavailable(unheard.to_string()))
+    }
+
+    /// Waits for the members' versions, and opens the session or looks up its owner, unless this node ceases to lead.
+    async fn submit_slowly(self: Arc<Self>, ticket: Ticket, owner: Owner, allowed: Allowed) {
+        let raft = &self.router.raft;
+        let mut leader = raft.leader();
+        let deposed = async { drop(leader.wait_for(|leader| *leader != Some(raft.id())).await) };
+        let next = tokio::select! {
+            next = self.prepare(owner, &allowed) => next,
+            () = deposed => Err(Obstacle::Node(RequestError::NotLeader { hint: None })),
+        };
+        match next {
+            Ok(Next::Propose(entry)) => raft.propose_batch(vec![ticket.propose(entry)]),
+            Ok(Next::Tell(answer)) => ticket.respond(&Response::Done(answer.encode().into())),
+            Err(Obstacle::Call(refusal)) => refuse(ticket, refusal),
+            Err(Obstacle::Node(busy @ RequestError::Busy { .. })) => ticket.fail(busy),
+            // Whatever became of the step that has failed, the client's command was not proposed.
+            Err(Obstacle::Node(_)) => self.redirect(ticket),
+        }
+    }
+
+    async fn prepare(&self, owner: Owner, allowed: &Allowed) -> Result<Next, Obstacle> {
+        let raft = &self.router.raft;
+        if !self.is_required(allowed.checked.version) {
+            // Boxed: the future is large and rarely needed.
+            Box::pin(self.versions.require(self.router.begin(Repeat::Harmless), &self.shared, allowed.checked.version))
+                .await?;
+        }
+        let Some(place) = allowed.place else {
+            let later = |why: &str| ReplicaError::Unavailable(why.to_owned());
+            if !self.owners.may_open(owner, Instant::now()) {
+                return Err(later("clients with this name have opened too many sessions lately").into());
+            }
+            let session =
+                self.owners.open(raft, owner).await?.ok_or_else(|| later("a new session has ended at once"))?;
+            return Ok(Next::Tell(Answer::Opened { session }));
+        };
+        if self.owners.look_up(raft, place.session).await? != Some(owner) {
+            return Ok(Next::Tell(Answer::Refused(Refused::SessionExpired)));
+        }
+        Ok(Next::Propose(self.entry(place, allowed)?))
+    }
+}
+
+enum Next {
+    Propose(Bytes),
+    Tell(Answer<'static>),
+}
+
+#[derive(Debug, thiserror::Error)]
+enum Obstacle {
+    #[error(transparent)]
+    Call(#[from] ReplicaError),
+    #[error(transparent)]
+    Node(#[from] RequestError),
+}

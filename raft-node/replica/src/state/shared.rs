@@ -1,0 +1,97 @@
+//! What the state machine tells the rest of a replica.
+
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
+
+use raft_node_api::protocol::RESTORED_TERM;
+use raft_node_cluster::node::FutureResponse;
+use raft_node_runtime::cluster::status::{APP_REQUIRED_VERSION, APP_REQUIRES_TIME, APP_USES_TIME, APP_VERSION};
+
+use super::checksums::Checksums;
+use super::clock::Clock;
+use super::events::Events;
+use super::feed::Feed;
+use super::home::{Home, RequiredVersion};
+use super::long_work::{LongWork, Work};
+use super::readers::Readers;
+
+/// A node has this counter while it restores a snapshot.
+pub(crate) const RESTORING: &str = "app.restoring";
+/// The CRC-32C of the address that a node tells the others, if it tells one. A status has only numbers for counters.
+pub(crate) const OWN_ADDRESS: &str = "address.own_crc32c";
+
+type PeerQueries = Box<dyn Fn(&[u8]) -> Option<FutureResponse> + Send + Sync>;
+
+pub(crate) struct Shared {
+    /// Of the application.
+    version: u32,
+    /// Only in the home group of a node with shards.
+    pub(crate) home: OnceLock<Home>,
+    /// Only in the copy of a shard: where it notes what it requires, for the status of its node.
+    pub(crate) required_on_node: OnceLock<RequiredVersion>,
+    pub(crate) events: Arc<Events>,
+    pub(crate) clock: Clock,
+    pub(crate) feed: Feed,
+    pub(crate) checksums: Checksums,
+    pub(crate) work: LongWork,
+    pub(crate) readers: Arc<Readers>,
+    /// This node's entry among its `peers`, which it tells the others.
+    pub(crate) own_address: OnceLock<String>,
+    /// In a home group: see [`Groups::answer_peers_with`](crate::groups::Groups::answer_peers_with).
+    pub(crate) peer_queries: OnceLock<PeerQueries>,
+    /// The value of [`RESTORED_TERM`], or 0.
+    pub(crate) restored_term: AtomicU64,
+}
+
+impl Shared {
+    pub(crate) fn new(version: u32, uses_time: bool) -> Self {
+        Shared {
+            version,
+            home: OnceLock::new(),
+            required_on_node: OnceLock::new(),
+            events: Events::new().into(),
+            clock: Clock::new(uses_time),
+            feed: Feed::default(),
+            checksums: Checksums::default(),
+            work: LongWork::default(),
+            readers: Readers::new().into(),
+            own_address: OnceLock::new(),
+            peer_queries: OnceLock::new(),
+            restored_term: AtomicU64::new(0),
+        }
+    }
+
+    /// For the node's status.
+    pub(crate) fn metrics(&self) -> BTreeMap<String, u64> {
+        self.counters().into_iter().map(|(name, value)| (name.to_owned(), value)).collect()
+    }
+
+    pub(crate) fn counters(&self) -> Vec<(&'static str, u64)> {
+        let home = self.home.get();
+        let version = home.map_or(self.version, |home| home.version);
+        let required = home.map_or_else(|| self.events.required_version(), |home| home.required_version.get());
+        let mut counters = vec![(APP_VERSION, version.into()), (APP_REQUIRED_VERSION, required.into())];
+        if self.clock.is_used {
+            counters.extend([(APP_USES_TIME, 1), (APP_REQUIRES_TIME, self.clock.is_on().into())]);
+        }
+        if self.clock.is_used || self.clock.jumps.get().is_some() {
+            counters.extend(self.clock.counters());
+        }
+        counters.extend(self.checksums.counters());
+        counters.extend(self.own_address.get().map(|address| (OWN_ADDRESS, address_counter(address))));
+        let restored_term = self.restored_term.load(Ordering::Relaxed);
+        if restored_term > 0 {
+            counters.push((RESTORED_TERM, restored_term));
+        }
+        if self.work.is_at(Work::Restore) {
+            counters.push((RESTORING, 1));
+        }
+        counters
+    }
+}
+
+/// The value of [`OWN_ADDRESS`] for this address.
+pub(crate) fn address_counter(address: &str) -> u64 {
+    crc32c::crc32c(address.as_bytes()).into()
+}
