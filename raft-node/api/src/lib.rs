@@ -3,12 +3,14 @@
 //! - [`StateMachine`] is what an application implements; [`conformance`] tests that.
 //! - [`sessions`] make a repeated command take effect once.
 //! - [`protocol`] is what clients and nodes send each other, and [`kv`] the commands of the key-value store.
+//! - [`facts`] gives types to the counters of a node's status.
 #![forbid(unsafe_code)]
 
 #[doc(hidden)]
 pub mod backoff;
 pub mod conformance;
 mod consistency;
+pub mod facts;
 #[doc(hidden)]
 pub mod joining;
 pub mod kv;

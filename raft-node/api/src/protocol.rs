@@ -45,21 +45,6 @@ use raft_core::driver::RequestError;
 #[doc(hidden)]
 pub const CLOSE_TOO_MANY: u32 = 0x3000;
 
-/// The counter in a node's status that has its founding id, once it has one.
-#[doc(hidden)]
-pub const FOUNDING_ID: &str = "founding.id";
-/// The counter in a node's status that has the term of the last entry in its log.
-#[doc(hidden)]
-pub const LAST_TERM: &str = "log.last_term";
-
-/// In [`NodeStatus::metrics`] of the home group of `Shards` that were restored from a backup: the highest term of a restored
-/// shard. The home group is new in such a cluster, so its own term does not show the restore. Version 0.4.0 lacks it.
-pub const RESTORED_TERM: &str = "shards.restored_term";
-
-/// In [`NodeStatus::metrics`], the version of the node's CRL: when it was issued, in seconds since 1970; its number; and
-/// how many entries it has. All are 0 without a CRL. Version 0.4.0 has none of them.
-pub const CRL_VERSION: [&str; 3] = ["crl.issued", "crl.number", "crl.entries"];
-
 /// The name of the only client that may administer the server, a `Replica` or `Shards`, unless their settings say otherwise.
 pub const DEFAULT_ADMINISTRATOR: &str = "admin";
 
@@ -289,7 +274,7 @@ pub struct NodeStatus {
     pub unsent_snapshots: BTreeMap<NodeId, String>,
     /// Nodes that refuse to talk to it, and the reason that each gives.
     pub refusals: BTreeMap<NodeId, String>,
-    /// Counters since its start, by name.
+    /// Counters since its start, by name. [`Facts`](crate::facts::Facts) decodes those that describe the node.
     pub metrics: BTreeMap<String, u64>,
 }
 
@@ -297,6 +282,12 @@ impl NodeStatus {
     /// Whether the node believes that it leads.
     pub fn is_leader(&self) -> bool {
         self.role == "leader"
+    }
+
+    /// Whether the node has a vote by a committed membership, with the data directory that it has now.
+    pub fn has_vote(&self) -> bool {
+        let own = self.members.get(&self.node).filter(|member| member.identity == self.identity);
+        own.is_some_and(Member::is_voter) && self.membership_index <= self.commit_index
     }
 }
 

@@ -10,7 +10,8 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use raft_core::{GroupId, NodeId, Term};
-use raft_node_api::protocol::{FOUNDING_ID, NodeStatus, RESTORED_TERM, Request, Response};
+use raft_node_api::facts::Facts;
+use raft_node_api::protocol::{NodeStatus, Request, Response};
 use tokio::task::{JoinHandle, JoinSet};
 use tokio::time::{Instant, timeout, timeout_at};
 
@@ -44,9 +45,8 @@ struct Seen {
 
 impl Seen {
     fn of(status: &NodeStatus) -> Self {
-        let id = status.metrics.get(FOUNDING_ID).copied().unwrap_or(NO_ID);
-        let restored = status.metrics.get(RESTORED_TERM).copied().unwrap_or(0);
-        Seen { id, term: Term(status.term.max(restored)) }
+        let facts = Facts::of(status);
+        Seen { id: facts.founding_id.unwrap_or(NO_ID), term: Term(status.term).max(facts.restored_term) }
     }
 
     /// Whether this cluster began with a recovery or restore after the `other` was seen. Those skip many terms, and more

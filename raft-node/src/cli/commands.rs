@@ -10,7 +10,7 @@ use raft_net::PeerIdentity;
 use raft_node::client::{self, Client, ClientConfig};
 use raft_node::config::ClientFile;
 use raft_node::config::flags::Variables;
-use raft_node_runtime::cluster::status::{app_version, is_store};
+use raft_node_api::facts::Facts;
 use serde_json::json;
 use signal_hook::consts::{SIGINT, SIGTERM};
 use signal_hook::iterator::Signals;
@@ -33,10 +33,11 @@ pub(super) fn transfer(args: &TransferArgs) -> Result<Done> {
 /// Fails unless the cluster runs the key-value store. Any other state machine would take a command for one of its own.
 pub(super) async fn require_store(client: &Client) -> Result<()> {
     let status = client.status_of_any().await?;
-    if is_store(&status) {
+    let facts = Facts::of(&status);
+    if facts.is_store {
         return Ok(());
     }
-    let what = match app_version(&status) {
+    let what = match facts.app_version {
         Some(_) => "is a `Replica`, whose own program calls `Replica::submit`",
         None => "runs a state machine of its own program",
     };

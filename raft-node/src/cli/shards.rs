@@ -9,7 +9,7 @@ use raft_core::NodeId;
 use raft_node::Consistency;
 use raft_node::client::protocol::NodeStatus;
 use raft_node::client::{Client, Error};
-use raft_node_runtime::cluster::status::app_version;
+use raft_node_api::facts::Facts;
 use raft_node_runtime::cluster::status::shards::{Group, QUERY, Report};
 
 use super::commands::reason;
@@ -39,7 +39,8 @@ impl Survey {
         let newest = home.values().flatten().max_by_key(|status| (status.term, status.membership_index))?;
         // A node that was removed knows only an old map.
         let is_member = |node| newest.members.is_empty() || newest.members.contains_key(&node);
-        let asked = home.values().flatten().filter(|status| app_version(status).is_some() && is_member(status.node));
+        let asked =
+            home.values().flatten().filter(|status| Facts::of(status).app_version.is_some() && is_member(status.node));
         let answers =
             join_all(asked.map(async |status| (status.node, ask(client, status.node, Consistency::Stale).await)));
         Survey::of(answers.await, newest.leader)

@@ -10,9 +10,9 @@ use raft_core::NodeId;
 use raft_node::Stage;
 use raft_node::client::Client;
 use raft_node::client::protocol::{NodeStatus, SnapshotTransfer};
+use raft_node_api::facts::names::{STORE_BYTES, STORE_KEYS};
 use raft_node_cluster::monitoring::split_brain;
 use raft_node_cluster::monitoring::text::{lacks, size};
-use raft_node_runtime::cluster::status::{STORE_BYTES, STORE_KEYS};
 use serde_json::{Value, json};
 
 use self::problems::Problems;

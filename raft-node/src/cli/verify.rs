@@ -12,11 +12,9 @@ use futures_util::future::join_all;
 use raft_core::NodeId;
 use raft_node::client::protocol::NodeStatus;
 use raft_node::client::{Client, Error};
+use raft_node_api::facts::Facts;
 use raft_node_kv::Checksum;
-use raft_node_runtime::cluster::status::{
-    app_version, checksum, computes_checksums, differing_peers, has_begun_checksum,
-};
-use raft_node_runtime::cluster::verify::{Checksums, against, await_checksum, await_replay, groups, list};
+use raft_node_runtime::cluster::verify::{Checksums, against, await_checksum, await_replay, checksum, groups, list};
 use serde_json::{Value, json};
 
 use self::each_shard::Compared;
@@ -76,7 +74,7 @@ async fn compare(client: &Client, statuses: impl AsyncFn() -> Answers, wait: Dur
     let written = client.write(request(client, statuses().await, id, wait).await?).await;
     let answers = statuses().await;
     // A `Replica` may answer only when it has its checksum, which can take longer than the timeout.
-    let has_begun = answers.values().flatten().any(|status| has_begun_checksum(status, id));
+    let has_begun = answers.values().flatten().any(|status| Facts::of(status).checksum_for(id).is_some());
     if !(has_begun && matches!(written, Err(Error::OutcomeUnknown { .. }))) {
         written.context(NOT_ASKED)?;
     }
@@ -91,7 +89,7 @@ async fn compare(client: &Client, statuses: impl AsyncFn() -> Answers, wait: Dur
         }
     });
     let statuses: BTreeMap<_, _> = join_all(asked).await.into_iter().collect();
-    let of = |status: &Result<_, String>| checksum(status.as_ref()?).ok_or_else(|| "it has no checksum".to_owned());
+    let of = |status: &Result<_, String>| checksum(status.as_ref()?);
     let checksums = statuses.iter().map(|(node, status)| (*node, of(status))).collect();
     Ok(Round { answers, finished: statuses.into_values().flatten().collect(), checksums })
 }
@@ -107,9 +105,9 @@ async fn request(client: &Client, answers: Answers, id: u32, wait: Duration) -> 
     }
     let fetch = async |node| client.status(node).await.map_err(|error| error.to_string());
     join_all(statuses.iter().map(|status| await_replay(|| fetch(status.node), wait))).await;
-    if statuses.iter().any(|status| app_version(status).is_some()) {
+    if statuses.iter().any(|status| Facts::of(status).app_version.is_some()) {
         Ok(raft_node_replica::checksum_request(id))
-    } else if statuses.iter().any(computes_checksums) {
+    } else if statuses.iter().any(|status| Facts::of(status).is_store) {
         Ok(Checksum::request(id))
     } else {
         bail!(
@@ -159,7 +157,7 @@ fn judge(checksums: &Checksums) -> Result<()> {
 pub(super) fn check_histories<'a>(statuses: impl Iterator<Item = &'a NodeStatus>) -> Result<()> {
     let mut found_by = BTreeMap::<NodeId, BTreeSet<NodeId>>::new();
     for status in statuses {
-        for peer in differing_peers(status) {
+        for peer in Facts::of(status).diverged_peers {
             found_by.entry(peer).or_default().insert(status.node);
         }
     }

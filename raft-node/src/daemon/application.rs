@@ -11,18 +11,14 @@ use prometheus_client::registry::Registry;
 use raft_core::Status;
 use raft_net::tcp::ServerIdentity;
 use raft_node::{Checks, Raft};
+use raft_node_api::facts::names::{HAS_HISTORY, ONLY_HTTPS, STORE_BYTES, STORE_KEYS};
 use raft_node_cluster::monitoring::Application;
 use raft_node_kv::commands::{Phase, Progress};
 use raft_node_kv::service::{ALARM, KvService};
-use raft_node_runtime::cluster::status::HAS_HISTORY;
-use raft_node_runtime::cluster::status::{STORE_BYTES, STORE_KEYS};
 use raft_node_runtime::disk::{Disk, Quota, UsedUp};
 use tokio::sync::watch;
 
 use super::checks::StoreComparison;
-
-/// A counter that a node in place of etcd has while the first peer URLs of all members have https.
-pub(super) const ONLY_HTTPS: &str = "etcd.only_https_peers";
 
 /// What the monitor and the services share. It exists before the store is open.
 #[derive(Default)]

@@ -11,8 +11,8 @@ use parking_lot::Mutex;
 use raft_core::{Membership, NodeId};
 use raft_node::kv::KvMonitor;
 use raft_node::{Checks, Raft};
+use raft_node_api::facts::names::{CHECKSUM_ID, CHECKSUM_INDEX, CHECKSUM_VALUE};
 use raft_node_kv::Checksum;
-use raft_node_runtime::cluster::status::{CHECKSUM_ID, CHECKSUM_INDEX, CHECKSUM_VALUE};
 
 /// Another way to compute the checksum needs another topic.
 const TOPIC: u8 = b'c';

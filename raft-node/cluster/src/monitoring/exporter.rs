@@ -23,10 +23,8 @@ use prometheus_client::metrics::gauge::ConstGauge;
 use prometheus_client::registry::Registry;
 use raft_core::Status;
 use raft_net::ports::{Activity, CLIENT_TIMEOUT, OpenFiles, Origin, Places};
+use raft_node_api::facts::names::{APP_REQUIRED_VERSION, APP_VERSION, DIGEST_INDEX, STORE_BYTES, STORE_KEYS};
 use raft_node_api::protocol::NodeStatus;
-use raft_node_runtime::cluster::status::{
-    APP_REQUIRED_VERSION, APP_VERSION, DIGEST_INDEX, STORE_BYTES, STORE_KEYS, agreed_time_offset,
-};
 use raft_node_runtime::server::{Service, ServiceLimits};
 use raft_node_runtime::{Durations, Raft};
 use tokio::io::{AsyncRead, AsyncWrite};
@@ -39,7 +37,7 @@ use super::health::{ANSWER_WITHIN, Cause, Health, Unhealthy, in_time};
 use super::page::{self, Page};
 use super::probes::{self, Probe};
 use super::shards::Overview;
-use super::status::{counters, links};
+use super::status::{agreed_time_offset, counters, links};
 use super::voters::tolerated_failures;
 
 const HTML: &str = "text/html; charset=utf-8";

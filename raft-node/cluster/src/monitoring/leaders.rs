@@ -3,7 +3,8 @@
 use std::collections::BTreeMap;
 
 use raft_core::NodeId;
-use raft_node_api::protocol::{FOUNDING_ID, Member, NodeStatus};
+use raft_node_api::facts::Facts;
+use raft_node_api::protocol::{Member, NodeStatus};
 use raft_node_client::Error;
 
 type Answers = BTreeMap<NodeId, Result<NodeStatus, Error>>;
@@ -15,7 +16,7 @@ pub fn split_brain(answers: &Answers) -> Option<[NodeId; 2]> {
 
 /// Two nodes with different founding ids. Neither need have a leader.
 fn separate_foundings(answers: &Answers) -> Option<[NodeId; 2]> {
-    let mut bound = answers.values().flatten().filter_map(|it| Some((it.node, it.metrics.get(FOUNDING_ID)?)));
+    let mut bound = answers.values().flatten().filter_map(|it| Some((it.node, Facts::of(it).founding_id?)));
     let (first, id) = bound.next()?;
     bound.find(|(_, other)| *other != id).map(|(other, _)| [first, other])
 }
@@ -48,6 +49,8 @@ fn separate_leaders(answers: &Answers) -> Option<[NodeId; 2]> {
 
 #[cfg(test)]
 mod tests {
+    use raft_node_api::facts::names::FOUNDING_ID;
+
     use super::*;
 
     #[test]

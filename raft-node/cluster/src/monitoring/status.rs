@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use raft_net::Reports;
-use raft_node_runtime::cluster::status::{DIFFERS_FROM, DIGEST_INDEX, STORE_QUOTA};
+use raft_node_api::facts::names::{APP_CLOCK, APP_TIME, DIFFERS_FROM, DIGEST_INDEX, SHARED_PROBLEM, STORE_QUOTA};
 use raft_node_runtime::repair::Repair;
 use raft_node_runtime::server::Service;
 use raft_node_runtime::{Checks, Metrics, Raft};
@@ -35,6 +35,12 @@ const OVER_TCP: &str = "net.over_tcp.";
 /// The id of each peer, and whether the link to it travels over TCP.
 pub(super) fn links(counters: &BTreeMap<String, u64>) -> impl Iterator<Item = (u64, bool)> {
     counters.iter().filter_map(|(name, value)| Some((name.strip_prefix(OVER_TCP)?.parse().ok()?, *value != 0)))
+}
+
+/// By how many seconds the agreed time is ahead of the node's clock. Negative if it is behind.
+pub(super) fn agreed_time_offset(counters: &BTreeMap<String, u64>) -> Option<f64> {
+    let nanos = i128::from(*counters.get(APP_TIME)?) - i128::from(*counters.get(APP_CLOCK)?);
+    Some(nanos as f64 / 1e9)
 }
 
 pub(super) fn counters(metrics: &Metrics, findings: &Findings) -> Counters {
@@ -125,7 +131,7 @@ fn of_last_look(findings: &Findings) -> Counters {
         add(STORE_QUOTA, quota);
     }
     if last.has_only_shared_problem() && !is_repaired {
-        add(Service::SHARED_PROBLEM, 1);
+        add(SHARED_PROBLEM, 1);
     }
     if let Some(left) = last.space_left {
         add("space.left_bytes", left);

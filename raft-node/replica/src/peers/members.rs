@@ -5,6 +5,7 @@ use std::time::Duration;
 use raft_core::{GroupId, NodeId, Status};
 use raft_net::founding::Stated;
 use raft_net::harmless;
+use raft_node_api::facts::Facts;
 use raft_node_api::joining::{self, Conflict, Goal, Step};
 use raft_node_api::protocol::{Member, NodeStatus, Request};
 use raft_node_api::{MemberInfo, ShardId};
@@ -18,7 +19,7 @@ use tokio::time::Instant;
 
 use super::route::catch_up;
 use crate::error::ReplicaError;
-use crate::state::shared::{OWN_ADDRESS, RESTORING, Shared, address_counter};
+use crate::state::shared::{Shared, address_crc};
 
 /// How long a member may take to answer at its former address.
 const FORMER_ADDRESS_TIMEOUT: Duration = Duration::from_secs(3);
@@ -100,7 +101,7 @@ pub(crate) async fn add(
         match change(router, &promotion).await {
             Err(ReplicaError::Unavailable(why)) => {
                 let status = newcomer.status().await;
-                let is_restoring = status.as_ref().is_ok_and(|status| status.metrics.contains_key(RESTORING));
+                let is_restoring = status.as_ref().is_ok_and(|status| Facts::of(status).is_restoring);
                 let commit = router.raft.status().await.map_err(|_| ReplicaError::Stopped)?.commit_index;
                 let now = status.map_or(best, |status| CatchUp::of(&status, own.commit_index.0, commit.0));
                 if !best.improve(now) && !is_restoring {
@@ -163,7 +164,7 @@ pub(crate) async fn runs_empty(router: &Router, id: NodeId) -> bool {
 /// Writes into the log that the member which was `found` is at `address`.
 async fn relocate(router: &Router, member: &Member, found: &NodeStatus, address: &str) -> Result<(), ReplicaError> {
     let id = found.node;
-    if found.metrics.get(OWN_ADDRESS).is_some_and(|own| *own != address_counter(address)) {
+    if Facts::of(found).address_crc.is_some_and(|own| own != address_crc(address)) {
         // The leader would write that address into the log again at once.
         return Err(ReplicaError::Refused(format!(
             "node {id} tells the others another address than {address}: change its entry in its own `peers`, and restart it"

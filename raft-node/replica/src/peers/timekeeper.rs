@@ -10,8 +10,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use raft_node_api::facts::Facts;
 use raft_node_runtime::cluster::route::{Repeat, Router};
-use raft_node_runtime::cluster::status::uses_time;
 use raft_node_runtime::{Raft, RequestError};
 use tokio::sync::watch;
 use tokio::time::sleep;
@@ -78,7 +78,7 @@ async fn switch_on(router: &Router, shared: &Shared) {
 async fn try_to_switch_on(router: &Router, shared: &Shared) -> Result<(), String> {
     let members = settled(router.begin(Repeat::Harmless)).await.map_err(|error| error.to_string())?.membership;
     let ask = async |member| match status_of(router, shared, &members, member).await {
-        Ok(status) if uses_time(&status) => None,
+        Ok(status) if Facts::of(&status).uses_time => None,
         Ok(_) => Some(format!("node {member} runs a program that does not use it")),
         Err(why) => Some(format!("node {member} does not answer ({why})")),
     };

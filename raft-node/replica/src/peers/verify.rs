@@ -7,13 +7,13 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::join_all;
 use raft_core::{LogIndex, Membership, NodeId};
+use raft_node_api::facts::Facts;
 use raft_node_api::protocol::{NodeStatus, Request};
 use raft_node_api::{Consistency, RequestError};
 use raft_node_client::{Client, Error};
 use raft_node_runtime::Raft;
 use raft_node_runtime::cluster::route::{LONGEST_PAUSE, Repeat, Router};
-use raft_node_runtime::cluster::status;
-use raft_node_runtime::cluster::verify::{Checksums, against, await_checksum, await_replay, groups};
+use raft_node_runtime::cluster::verify::{Checksums, against, await_checksum, await_replay, checksum, groups};
 
 use super::members::settled;
 use super::survey::{status_in, status_of};
@@ -68,7 +68,7 @@ async fn request(router: &Router, shared: &Shared, members: &Membership, id: u32
     if given_up.doubt.is_some() {
         // The leader answers only after a checksum for which commands wait, and that may take longer than the timeout.
         let statuses = join_all(members.members().into_iter().map(fetch)).await;
-        if statuses.iter().flatten().any(|status| status::has_begun_checksum(status, id)) {
+        if statuses.iter().flatten().any(|status| Facts::of(status).checksum_for(id).is_some()) {
             return Ok(());
         }
     }
@@ -117,7 +117,7 @@ async fn compare<F: Future<Output = Result<NodeStatus, String>>>(
 ) -> Result<LogIndex, VerifyError> {
     let ask = async |member| {
         let done = await_checksum(|| fetch(member), members.identity(member), id, timeout).await;
-        (member, done.and_then(|done| status::checksum(&done).ok_or_else(|| "it has no checksum".to_owned())))
+        (member, done.and_then(|done| checksum(&done)))
     };
     let checksums: Checksums = join_all(members.members().into_iter().map(ask)).await.into_iter().collect();
     let groups = groups(&checksums);

@@ -7,9 +7,9 @@ use std::collections::BTreeMap;
 
 use futures_util::future::join_all;
 use raft_core::NodeId;
+use raft_node_api::facts::Facts;
 use raft_node_api::protocol::Request;
 use raft_node_runtime::cluster::route::Attempts;
-use raft_node_runtime::cluster::status::app_version;
 use tokio::sync::Mutex;
 use tokio::time::{Instant, timeout_at};
 
@@ -68,7 +68,7 @@ async fn survey(attempts: Attempts<'_>, shared: &Shared) -> Result<Versions, Rep
     let members = settled(attempts).await?.membership;
     let ask = async |member| {
         let status = status_of(router, shared, &members, member).await;
-        (member, status.map(|status| app_version(&status).unwrap_or(0)))
+        (member, status.map(|status| Facts::of(&status).app_version.unwrap_or(0)))
     };
     Ok(join_all(members.members().into_iter().map(ask)).await.into_iter().collect())
 }

@@ -6,9 +6,7 @@ use std::thread::JoinHandle;
 use parking_lot::Mutex;
 use raft_core::LogIndex;
 use raft_net::harmless;
-use raft_node_runtime::cluster::status::{
-    CHECKSUM_ID, CHECKSUM_INDEX, CHECKSUM_MISSING, CHECKSUM_REPLAYING, CHECKSUM_VALUE,
-};
+use raft_node_api::facts::names::{CHECKSUM_ID, CHECKSUM_INDEX, CHECKSUM_MISSING, CHECKSUM_REPLAYING, CHECKSUM_VALUE};
 
 use super::long_work::{LongWork, Work};
 use crate::application::disk::{AppError, BackgroundChecksum};

@@ -11,11 +11,11 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
+use raft_node_api::facts::names::{APP_CLOCK, APP_TIME};
 use raft_node_api::protocol::{Request, Response};
 use raft_node_api::sessions::{Route, command_of};
 use raft_node_client::miss::Miss;
 use raft_node_runtime::cluster::route::{Attempts, Proposer};
-use raft_node_runtime::cluster::status::{APP_CLOCK, APP_TIME};
 use tokio::sync::{Notify, watch};
 use tokio::time::timeout_at;
 

@@ -4,9 +4,10 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
-use raft_node_api::protocol::RESTORED_TERM;
+use raft_node_api::facts::names::{
+    APP_REQUIRED_VERSION, APP_REQUIRES_TIME, APP_RESTORING, APP_USES_TIME, APP_VERSION, OWN_ADDRESS, RESTORED_TERM,
+};
 use raft_node_cluster::node::FutureResponse;
-use raft_node_runtime::cluster::status::{APP_REQUIRED_VERSION, APP_REQUIRES_TIME, APP_USES_TIME, APP_VERSION};
 
 use super::checksums::Checksums;
 use super::clock::Clock;
@@ -15,11 +16,6 @@ use super::feed::Feed;
 use super::home::{Home, RequiredVersion};
 use super::long_work::{LongWork, Work};
 use super::readers::Readers;
-
-/// A node has this counter while it restores a snapshot.
-pub(crate) const RESTORING: &str = "app.restoring";
-/// The CRC-32C of the address that a node tells the others, if it tells one. A status has only numbers for counters.
-pub(crate) const OWN_ADDRESS: &str = "address.own_crc32c";
 
 type PeerQueries = Box<dyn Fn(&[u8]) -> Option<FutureResponse> + Send + Sync>;
 
@@ -79,19 +75,19 @@ impl Shared {
             counters.extend(self.clock.counters());
         }
         counters.extend(self.checksums.counters());
-        counters.extend(self.own_address.get().map(|address| (OWN_ADDRESS, address_counter(address))));
+        counters.extend(self.own_address.get().map(|address| (OWN_ADDRESS, address_crc(address).into())));
         let restored_term = self.restored_term.load(Ordering::Relaxed);
         if restored_term > 0 {
             counters.push((RESTORED_TERM, restored_term));
         }
         if self.work.is_at(Work::Restore) {
-            counters.push((RESTORING, 1));
+            counters.push((APP_RESTORING, 1));
         }
         counters
     }
 }
 
 /// The value of [`OWN_ADDRESS`] for this address.
-pub(crate) fn address_counter(address: &str) -> u64 {
-    crc32c::crc32c(address.as_bytes()).into()
+pub(crate) fn address_crc(address: &str) -> u32 {
+    crc32c::crc32c(address.as_bytes())
 }

@@ -3,9 +3,8 @@
 //! The leader cannot check these rules: it has never heard from the node.
 
 use raft_core::{NodeId, Term};
+use raft_node_api::facts::Facts;
 use raft_node_api::protocol::NodeStatus;
-
-use super::status::{app_version, founding_id, required_version, requires_time, uses_time};
 
 /// What the cluster knows, as far as it bears on one node.
 #[derive(Clone, Copy, Debug)]
@@ -25,13 +24,14 @@ impl Known {
     /// What the node with this `status` knows of node `id`.
     pub fn from_status(status: &NodeStatus, id: NodeId) -> Self {
         let identity = status.members.get(&id).map(|member| member.identity);
+        let facts = Facts::of(status);
         Known {
             term: Term(status.term),
             leader: status.leader,
             identity,
-            required_version: required_version(status),
-            requires_time: requires_time(status),
-            founding_id: founding_id(status),
+            required_version: facts.required_version,
+            requires_time: facts.requires_time,
+            founding_id: facts.founding_id,
         }
     }
 }
@@ -70,11 +70,12 @@ pub enum Obstacle {
 /// Judges the node that has answered with the status `found`.
 pub fn judge(found: &NodeStatus, known: Known) -> Result<Verdict, Obstacle> {
     let has_the_identity = known.identity == Some(found.identity);
-    let version = app_version(found).unwrap_or(0);
-    let has_other_founding = founding_id(found).zip(known.founding_id).is_some_and(|(found, known)| found != known);
+    let facts = Facts::of(found);
+    let version = facts.app_version.unwrap_or(0);
+    let has_other_founding = facts.founding_id.zip(known.founding_id).is_some_and(|(found, known)| found != known);
     if version < known.required_version {
         Err(Obstacle::TooOld { version, required: known.required_version })
-    } else if known.requires_time && !uses_time(found) {
+    } else if known.requires_time && !facts.uses_time {
         Err(Obstacle::WithoutTime)
     } else if has_the_identity && !has_other_founding && (found.identity != 0 || takes_part(found, known)) {
         Ok(Verdict::Member)
@@ -94,7 +95,7 @@ pub fn judge(found: &NodeStatus, known: Known) -> Result<Verdict, Obstacle> {
 /// A recovery or a restore gives the cluster a new founding id, and a term above all earlier ones. A lower term alone
 /// says nothing: a member that was removed afterwards has missed the later elections.
 fn has_log_from_before_recovery(found: &NodeStatus, known: Known) -> bool {
-    let has_same_founding = known.founding_id.is_some() && founding_id(found) == known.founding_id;
+    let has_same_founding = known.founding_id.is_some() && Facts::of(found).founding_id == known.founding_id;
     found.last_index > 0 && known.term.is_after_recovery() && Term(found.term) < known.term && !has_same_founding
 }
 
@@ -110,11 +111,12 @@ fn takes_part(found: &NodeStatus, known: Known) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use raft_node_api::protocol::FOUNDING_ID;
+    use raft_node_api::facts::names::{
+        APP_REQUIRED_VERSION, APP_REQUIRES_TIME, APP_USES_TIME, APP_VERSION, FOUNDING_ID,
+    };
     use raft_node_api::protocol::Member;
 
     use super::*;
-    use crate::cluster::status::{APP_REQUIRED_VERSION, APP_REQUIRES_TIME, APP_USES_TIME, APP_VERSION};
 
     fn known(identity: Option<u64>) -> Known {
         Known {

@@ -4,9 +4,8 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use raft_core::NodeId;
+use raft_node_api::facts::Facts;
 use raft_node_api::protocol::NodeStatus;
-
-use super::status::{CHECKSUM_MISSING, CHECKSUM_REPLAYING, checksum, has_begun_checksum};
 
 /// Time between two questions to a node.
 const INTERVAL: Duration = Duration::from_millis(100);
@@ -18,7 +17,7 @@ pub type Checksums = BTreeMap<NodeId, Result<(u64, u64), String>>;
 /// request is proposed. What else may be wrong with the member is left to [`await_checksum`].
 pub async fn await_replay<F: Future<Output = Result<NodeStatus, String>>>(fetch: impl Fn() -> F, wait: Duration) {
     let begin = Instant::now();
-    while fetch().await.is_ok_and(|status| status.metrics.contains_key(CHECKSUM_REPLAYING)) && begin.elapsed() < wait {
+    while fetch().await.is_ok_and(|status| Facts::of(&status).is_replaying) && begin.elapsed() < wait {
         tokio::time::sleep(INTERVAL).await;
     }
 }
@@ -35,15 +34,17 @@ pub async fn await_checksum<F: Future<Output = Result<NodeStatus, String>>>(
     let (begin, mut has_begun) = (Instant::now(), false);
     loop {
         let status = fetch().await?;
-        let is_at_it = has_begun_checksum(&status, id);
-        if is_at_it && checksum(&status).is_some() {
+        let facts = Facts::of(&status);
+        let progress = facts.checksum_for(id);
+        let is_at_it = progress.is_some();
+        if progress.is_some_and(|progress| progress.value.is_some()) {
             return Ok(status);
         }
         let obstacles = [
             (identity != 0 && identity != status.identity, "another node answers in its place"),
-            (is_at_it && status.metrics.contains_key(CHECKSUM_MISSING), "its application gives no `checksum`"),
+            (progress.is_some_and(|progress| progress.is_unsupported), "its application gives no `checksum`"),
             (!is_at_it && has_begun, "it was restarted, cannot read its store, or another `verify` runs"),
-            (status.metrics.contains_key(CHECKSUM_REPLAYING), "it has not caught up since its start"),
+            (facts.is_replaying, "it has not caught up since its start"),
             (!is_at_it && begin.elapsed() >= wait, "it lags, has got a snapshot instead, or another `verify` runs"),
         ];
         if let Some((_, why)) = obstacles.into_iter().find(|(is_so, _)| *is_so) {
@@ -52,6 +53,12 @@ pub async fn await_checksum<F: Future<Output = Result<NodeStatus, String>>>(
         has_begun = is_at_it;
         tokio::time::sleep(INTERVAL).await;
     }
+}
+
+/// The index and the value of the checksum in a status from [`await_checksum`].
+pub fn checksum(status: &NodeStatus) -> Result<(u64, u64), String> {
+    let done = Facts::of(status).checksum.and_then(|progress| Some((progress.index.0, progress.value?)));
+    done.ok_or_else(|| "it has no checksum".to_owned())
 }
 
 /// The members that have a checksum, in groups that agree. The largest comes last.

@@ -8,7 +8,8 @@ use std::time::Duration;
 use raft_core::{LogId, LogIndex, Membership, NodeId, Status, Term};
 use raft_net::CloseCode;
 use raft_net::founding::{Answer, FoundingId, Question, Stated};
-use raft_node_api::protocol::{LAST_TERM, Member, NodeStatus};
+use raft_node_api::facts::Facts;
+use raft_node_api::protocol::{Member, NodeStatus};
 
 use super::record::Record;
 use crate::peers::member::{self, identity_of};
@@ -264,8 +265,8 @@ pub fn recovery(own: NodeId, others: &[NodeStatus]) -> Recovery {
 ///
 /// Commit indices decide nothing: a follower learns only later that an entry in its log was acknowledged.
 pub fn newer_survivor(own: LogId, others: &[NodeStatus]) -> Option<&NodeStatus> {
-    let last = |other: &NodeStatus| (other.metrics.get(LAST_TERM).copied().unwrap_or(0), other.last_index);
-    others.iter().max_by_key(|other| last(other)).filter(|best| last(best) > (own.term.0, own.index.0))
+    let last = |other: &NodeStatus| (Facts::of(other).last_term, other.last_index);
+    others.iter().max_by_key(|other| last(other)).filter(|best| last(best) > (own.term, own.index.0))
 }
 
 /// The member of the cluster of `own` that has gone on from a later recovery or restore, if one is among the `foreign`

@@ -8,7 +8,8 @@ use std::time::Duration;
 
 use raft_core::{LogIndex, Membership, NodeId, Status};
 use raft_net::founding::FoundingId;
-use raft_node_api::protocol::{FOUNDING_ID, NodeStatus};
+use raft_node_api::facts::Facts;
+use raft_node_api::protocol::NodeStatus;
 use raft_node_client::{Dialler, Probed};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
@@ -66,8 +67,8 @@ impl Survey {
         for ((id, address), found) in probed {
             match found {
                 Probed::Status(status) => {
-                    let ids = founding.zip(status.metrics.get(FOUNDING_ID));
-                    let is_foreign = ids.is_some_and(|(own, other)| own.0.get() != *other);
+                    let ids = founding.zip(Facts::of(&status).founding_id);
+                    let is_foreign = ids.is_some_and(|(own, other)| own.0.get() != other);
                     if is_foreign { &mut survey.foreign } else { &mut survey.answers }.push(*status);
                     survey.addresses.insert(id, address);
                 }

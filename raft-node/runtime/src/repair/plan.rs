@@ -1,11 +1,11 @@
 //! The next step of a repair, by the node's record and the status of the leader. No I/O.
 
 use raft_core::NodeId;
+use raft_node_api::facts::Facts;
 use raft_node_api::joining::{Conflict, Goal};
 use raft_node_api::protocol::{MemberChange, NodeStatus};
 
 use super::record::{Former, Record};
-use crate::cluster::status::differing_peers;
 
 /// Why a repair does not go on.
 #[derive(Debug, PartialEq, Eq)]
@@ -44,7 +44,7 @@ pub(super) fn leave(record: &Record, leader: &NodeStatus, runs: bool) -> Result<
     if Some(member.identity) != record.identity {
         return Err(Obstacle::Final(format!("the cluster knows node {id} with another data directory")));
     }
-    if differing_peers(leader).any(|peer| peer == id) {
+    if Facts::of(leader).diverged_peers.contains(&id) {
         return Err(Obstacle::Final("there are two histories, and a person has to choose".to_owned()));
     }
     let is_heard = |id: NodeId| id == leader.node || leader.lags.get(&id).is_some_and(|lag| lag.silent_ms == 0);

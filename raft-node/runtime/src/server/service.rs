@@ -16,9 +16,9 @@ use bytes::Bytes;
 use quinn::{Connection, RecvStream, SendStream, VarInt};
 use raft_core::{GroupId, Status};
 use raft_net::ClientConnection;
+use raft_node_api::facts::names::{CRL_VERSION, FOUNDING_ID, LAST_TERM, SHARED_PROBLEM};
 use raft_node_api::protocol::{
-    CLOSE_TOO_MANY, CRL_VERSION, FOUNDING_ID, FRAME_HEADER, Frame, FrameError, FrameReader, LAST_TERM, Member,
-    NodeStatus, Request, Response,
+    CLOSE_TOO_MANY, FRAME_HEADER, Frame, FrameError, FrameReader, Member, NodeStatus, Request, Response,
 };
 use tokio::sync::{Semaphore, mpsc};
 
@@ -207,11 +207,6 @@ impl Service {
         self.metrics = metrics;
         self
     }
-
-    /// A counter that a node has while it is not ready only for a lack of space that the cluster shares, or because its
-    /// leader is not ready.
-    #[doc(hidden)]
-    pub const SHARED_PROBLEM: &'static str = "not_ready.shared";
 
     /// Sets where reasons for [`NodeStatus::not_ready`] come from that the node does not know itself, such as a full
     /// disk. They come before its own.
@@ -489,7 +484,7 @@ impl Service {
         let not_ready = readiness::not_ready(status, &transfers, &standing, raft.advice());
         let lost_entries = readiness::lost_entries(raft);
         if lost_entries.is_some() || not_ready.is_some() {
-            metrics.remove(Self::SHARED_PROBLEM);
+            metrics.remove(SHARED_PROBLEM);
         }
         let reasons = [(self.not_ready)(), lost_entries, not_ready];
         let foundings = raft.foundings();

@@ -4,7 +4,7 @@ use raft_core::NodeId;
 use raft_node_api::ShardId;
 use raft_node_replica::{ReplicaError, Replicated};
 use raft_node_runtime::GroupError;
-use raft_node_runtime::cluster::status::{fetch_group, has_vote};
+use raft_node_runtime::cluster::status::fetch_group;
 use raft_node_runtime::repair::Departure;
 use tokio::time::{Instant, sleep};
 
@@ -91,7 +91,7 @@ impl<A: Replicated> Shards<A> {
                 return Ok(());
             };
             let asked = fetch_group(forwarder, node, shard.group(entry.generation), Instant::now() + ANSWER_WITHIN);
-            if asked.await.is_ok_and(|status| has_vote(&status)) {
+            if asked.await.is_ok_and(|status| status.has_vote()) {
                 return Ok(());
             }
             sleep(PAUSE).await;

@@ -7,9 +7,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use futures_util::future::{join, join_all};
-use raft_core::{GroupId, LogId, LogIndex, NodeId, Term};
+use raft_core::{GroupId, LogId, LogIndex, NodeId};
 use raft_node_api::ShardId;
-use raft_node_api::protocol::{LAST_TERM, Member, NodeStatus};
+use raft_node_api::facts::Facts;
+use raft_node_api::protocol::{Member, NodeStatus};
 use raft_node_client::miss::Miss;
 use raft_node_replica::{ReplicaError, Replicated};
 use raft_node_runtime::cluster::status::fetch_group;
@@ -46,7 +47,7 @@ struct RunningCopy {
 
 impl From<NodeStatus> for RunningCopy {
     fn from(status: NodeStatus) -> Self {
-        let term = Term(status.metrics.get(LAST_TERM).copied().unwrap_or(0));
+        let term = Facts::of(&status).last_term;
         RunningCopy {
             identity: status.identity,
             last: LogId::new(term, LogIndex(status.last_index)),
@@ -219,6 +220,7 @@ impl<A: Replicated> Host<A> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use raft_core::Term;
 
     #[test]
     fn the_best_copy_has_the_newest_log_whether_it_runs_or_not() {

@@ -6,8 +6,9 @@ use std::time::{Duration, Instant};
 use anyhow::{Result, anyhow};
 use futures_util::future::join_all;
 use raft_core::NodeId;
-use raft_node::client::protocol::{FOUNDING_ID, NodeStatus};
+use raft_node::client::protocol::NodeStatus;
 use raft_node::client::{Client, Complaints, Error, Missing};
+use raft_node_api::facts::Facts;
 use serde_json::json;
 use tokio::time::sleep;
 
@@ -63,7 +64,7 @@ async fn survey(client: &Client) -> Result<BTreeMap<NodeId, Found>> {
 
 async fn ask(client: &Client, id: NodeId) -> Result<Found, Error> {
     let status = client.status(id).await?;
-    if status.last_index > 0 || status.leader.is_some() || status.metrics.contains_key(FOUNDING_ID) {
+    if status.last_index > 0 || status.leader.is_some() || Facts::of(&status).founding_id.is_some() {
         return Ok(Found::HasCluster);
     }
     let members = client.initial_members(id).await?;
@@ -80,7 +81,7 @@ async fn await_leader(client: &Client, nodes: &Nodes, failures: Vec<String>) -> 
     loop {
         let answers = join_all(nodes.iter().map(|id| client.status(*id))).await;
         let problem = |(id, answer): (&NodeId, &Result<NodeStatus, Error>)| match answer {
-            Ok(status) if status.leader.is_some() && status.metrics.contains_key(FOUNDING_ID) => None,
+            Ok(status) if status.leader.is_some() && Facts::of(&status).founding_id.is_some() => None,
             Ok(status) => Some(format!("node {id}: {}", status.not_ready)),
             Err(error) => Some(format!("node {id}: {}", reason(*id, error))),
         };

@@ -3,7 +3,7 @@
 use anyhow::{Context as _, Result, anyhow, ensure};
 use raft_core::NodeId;
 use raft_node::client::protocol::NodeStatus;
-use raft_node_runtime::server::Service;
+use raft_node_api::facts::Facts;
 
 use crate::cli::shards::Answers;
 
@@ -51,7 +51,7 @@ pub(super) fn count_without(id: NodeId, leader: &NodeStatus, answers: &Answers) 
 pub(super) fn check_voter(id: NodeId, leader: &NodeStatus, answers: &Answers) -> Result<()> {
     let status = answers.get(&id).and_then(|answer| answer.as_ref().ok()).context("does not answer")?;
     // A lack of space that all share gets no worse without one node, and a higher quota takes a restart of each.
-    let is_shared = [status, leader].iter().all(|node| node.metrics.contains_key(Service::SHARED_PROBLEM));
+    let is_shared = [status, leader].iter().all(|node| Facts::of(node).has_shared_problem);
     ensure!(is_shared || status.not_ready.is_empty(), "is not ready: {}", status.not_ready);
     let is_the_member = leader.members.get(&id).is_some_and(|member| member.identity == status.identity);
     let follows = status.leader == Some(leader.node) && status.term == leader.term;
@@ -65,6 +65,7 @@ pub(super) fn check_voter(id: NodeId, leader: &NodeStatus, answers: &Answers) ->
 #[cfg(test)]
 mod tests {
     use raft_node::client::protocol::{Lag, Member};
+    use raft_node_api::facts::names::SHARED_PROBLEM;
 
     use super::*;
 
@@ -121,7 +122,7 @@ mod tests {
             for (at, node) in nodes.iter_mut().enumerate() {
                 node.not_ready = "no space".into();
                 if own_problem != Some(at) {
-                    node.metrics.insert(Service::SHARED_PROBLEM.to_owned(), 1);
+                    node.metrics.insert(SHARED_PROBLEM.to_owned(), 1);
                 }
             }
         }

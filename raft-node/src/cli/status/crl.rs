@@ -1,12 +1,13 @@
 //! What `status` says of the nodes' CRLs. No I/O.
 
 use raft_net::pki::CrlVersion;
-use raft_node::client::protocol::{CRL_VERSION, NodeStatus};
+use raft_node::client::protocol::NodeStatus;
+use raft_node_api::facts::Facts;
 
 /// `None` if the node does not tell.
 fn version(status: &NodeStatus) -> Option<CrlVersion> {
-    let [issued_at, number, entries] = CRL_VERSION.map(|name| status.metrics.get(name).copied());
-    Some(CrlVersion::new(issued_at?, number?, entries?))
+    let [issued_at, number, entries] = Facts::of(status).crl_version?;
+    Some(CrlVersion::new(issued_at, number, entries))
 }
 
 /// The number of the node's CRL, as one word.
@@ -26,6 +27,8 @@ pub(super) fn note<'a>(status: &NodeStatus, all: impl Iterator<Item = &'a NodeSt
 
 #[cfg(test)]
 mod tests {
+    use raft_node_api::facts::names::CRL_VERSION;
+
     use super::*;
 
     fn status(version: Option<[u64; 3]>) -> NodeStatus {

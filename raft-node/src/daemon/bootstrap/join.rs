@@ -10,11 +10,11 @@ use raft_net::{ClientEndpoint, harmless};
 use raft_node::config::NodeConfig;
 use raft_node::config::drop_in::DropIn;
 use raft_node::config::flags::is_same_address;
+use raft_node_api::facts::Facts;
 use raft_node_etcd::url::{address_of, member_id};
 use tokio::time::{Instant, sleep};
 
 use super::identity::Identity;
-use crate::daemon::application::ONLY_HTTPS;
 use crate::daemon::drop_in::status_as_member;
 
 const PAUSE: Duration = Duration::from_millis(200);
@@ -119,11 +119,11 @@ async fn ask(
     if status.members.is_empty() {
         return Err(Obstacle::NoAnswer("it is joining, too".to_owned()));
     }
+    let has_only_https = Facts::of(&status).has_only_https_peers;
     let own: Vec<_> = drop_in.peer_urls.iter().filter_map(|url| address_of(url).ok()).collect();
     let peers: BTreeMap<_, _> = status.members.into_iter().map(|(id, it)| (id, it.address)).collect();
     let found = peers.iter().find(|(_, address)| own.iter().any(|own| is_same_address(own, address)));
     let id = *found.ok_or(Obstacle::NotAdded)?.0;
     let identity = Identity { cluster: member.cluster, id, peers, has_begun_alone: false };
-    let has_only_https = status.metrics.contains_key(ONLY_HTTPS);
     Ok(Found { identity, has_only_https, has_leader: status.leader.is_some() })
 }

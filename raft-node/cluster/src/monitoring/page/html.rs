@@ -4,8 +4,9 @@ use std::time::{Duration, SystemTime};
 
 use maud::{DOCTYPE, Html, html};
 use raft_core::NodeId;
+use raft_node_api::facts::Facts;
+use raft_node_api::facts::names::{STORE_BYTES, STORE_KEYS, STORE_QUOTA};
 use raft_node_api::protocol::NodeStatus;
-use raft_node_runtime::cluster::status::{STORE_BYTES, STORE_KEYS, STORE_QUOTA, app_version, required_version};
 
 use super::problems::{self, Problem, Severity};
 use super::recent::{Chart, WINDOW};
@@ -180,8 +181,8 @@ impl Frame<'_> {
             (row("Last scrub", &words::scrub(status, self.now)))
             (row("Last repair", &words::repair(status, self.now)))
             (row("Version", &status.version))
-            @if let Some(version) = app_version(status) {
-                (row("Application", &format!("version {version}; its state requires {}", required_version(status))))
+            @if let Facts { app_version: Some(version), required_version, .. } = Facts::of(status) {
+                (row("Application", &format!("version {version}; its state requires {required_version}")))
             }
         }
     }

@@ -5,14 +5,15 @@
 use std::cmp::Reverse;
 
 use raft_core::NodeId;
+use raft_node_api::facts::names::HAS_HISTORY;
 use raft_node_api::protocol::NodeStatus;
 use raft_node_runtime::Advice;
-use raft_node_runtime::cluster::status::agreed_time_offset;
 
 use super::survey::Survey;
 use super::words::{self, counter};
 use crate::monitoring::leaders::split_brain;
 use crate::monitoring::shards::{LOCAL_TROUBLES, sentence};
+use crate::monitoring::status::agreed_time_offset;
 use crate::monitoring::text::{lacks, size};
 
 /// A follower that lacks more entries is behind. Under load it always lacks some.
@@ -212,7 +213,7 @@ fn not_ready(survey: &Survey, status: &NodeStatus) -> Option<Problem> {
 fn disk(status: &NodeStatus) -> Option<Problem> {
     let (id, free, reserve) = (status.node, counter(status, "disk.free_bytes"), counter(status, "disk.reserved_bytes"));
     let what = format!("Node {id} is short of space: {} are free, and {} must stay so.", size(free), size(reserve));
-    let remedy = match counter(status, raft_node_runtime::cluster::status::HAS_HISTORY) {
+    let remedy = match counter(status, HAS_HISTORY) {
         0 => "Enlarge its disk, or delete data.",
         _ => {
             "Run `raft-node history compact`. If that is not enough, delete keys and compact again, or enlarge its disk."

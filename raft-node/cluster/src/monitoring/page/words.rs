@@ -1,7 +1,8 @@
 //! Figures and counters in words.
 
+use raft_node_api::facts::Facts;
+use raft_node_api::facts::names::DIGEST_INDEX;
 use raft_node_api::protocol::NodeStatus;
-use raft_node_runtime::cluster::status::{DIGEST_INDEX, differing_peers};
 
 use crate::monitoring::status::links;
 use crate::monitoring::text::size;
@@ -76,7 +77,7 @@ pub(super) fn expiry(end: u64, now: u64) -> String {
 
 /// The nodes that have applied other entries than this one, if there are any.
 pub(super) fn differing(status: &NodeStatus) -> Option<String> {
-    let named: Vec<_> = differing_peers(status).map(|id| format!("node {id}")).collect();
+    let named: Vec<_> = Facts::of(status).diverged_peers.iter().map(|id| format!("node {id}")).collect();
     match counter(status, "digest.differing_peers") {
         0 => None,
         all if named.is_empty() => Some(count(all, "node")),

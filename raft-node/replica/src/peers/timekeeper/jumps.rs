@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 
 use futures_util::future::join_all;
 use raft_core::NodeId;
+use raft_node_api::facts::Facts;
 use raft_node_runtime::cluster::route::Router;
 use raft_node_runtime::cluster::status;
 use tokio::sync::watch;
@@ -60,5 +61,5 @@ async fn ask(home: &Router, own: &Clock, node: NodeId) -> Option<Answer> {
     }
     let asked = Instant::now();
     let found = status::fetch(&home.forwarder, node, (asked + INTERVAL).into()).await.ok()?;
-    Some(Answer { clock: Reading { time: status::clock(&found)?, at: Instant::now() }, delay: asked.elapsed() })
+    Some(Answer { clock: Reading { time: Facts::of(&found).clock?, at: Instant::now() }, delay: asked.elapsed() })
 }

@@ -10,8 +10,8 @@ use std::time::Duration;
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
 use raft_core::{GroupId, Membership, NodeId};
+use raft_node_api::facts::Facts;
 use raft_node_runtime::cluster::route::{LONGEST_PAUSE, Router};
-use raft_node_runtime::cluster::status;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use crate::peers::survey::status_of;
@@ -78,7 +78,7 @@ async fn ask_voters(router: &Router, shared: &Shared, members: &Membership) -> R
 async fn ask(router: &Router, shared: &Shared, members: &Membership, voter: NodeId) -> (NodeId, Duration) {
     loop {
         match status_of(router, shared, members, voter).await {
-            Ok(found) if let Some(clock) = status::clock(&found) => return (voter, clock),
+            Ok(found) if let Some(clock) = Facts::of(&found).clock => return (voter, clock),
             Ok(_) => tracing::debug!(%voter, "a voter does not use the agreed time"),
             Err(why) => tracing::debug!(%voter, why, "a voter does not tell its clock"),
         }

@@ -3,8 +3,8 @@
 use std::time::{Duration, SystemTime};
 
 use raft_core::NodeId;
+use raft_node_api::facts::names::{APP_CLOCK, APP_TIME};
 use raft_node_replica::testing::TestCluster;
-use raft_node_runtime::cluster::status::{APP_CLOCK, APP_TIME};
 use testkit::apps::{AlarmCommand, Alarms};
 use testkit::eventually;
 

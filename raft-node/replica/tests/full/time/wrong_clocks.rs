@@ -4,9 +4,9 @@ use std::time::{Duration, Instant, SystemTime};
 
 use futures_util::future::join_all;
 use raft_core::NodeId;
+use raft_node_api::facts::names::APP_TIME;
 use raft_node_replica::Replica;
 use raft_node_replica::testing::TestCluster;
-use raft_node_runtime::cluster::status::APP_TIME;
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 use testkit::apps::{AlarmCommand, Alarms};

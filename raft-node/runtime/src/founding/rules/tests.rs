@@ -5,6 +5,7 @@ use std::num::NonZeroU64;
 use raft_core::{Config, Instant, LogId, Membership, MembershipChange, Raft as Core, Recovered, Term};
 use raft_net::founding::Claim;
 use raft_node_api::MemberInfo;
+use raft_node_api::facts::names::LAST_TERM;
 
 use super::*;
 use crate::peers::status::Refusal;
