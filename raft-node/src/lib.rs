@@ -69,6 +69,7 @@
 #![forbid(unsafe_code)]
 
 pub mod client;
+pub mod config;
 #[cfg(feature = "fuzzing")]
 #[doc(hidden)]
 pub mod fuzzing;
@@ -78,7 +79,6 @@ pub mod sessions;
 
 pub use raft_core::{LogIndex, NodeId, Role};
 pub use raft_net::{CongestionControl, TlsIdentity, pki};
-pub use raft_node_kv::config;
 pub use raft_node_replica::{
     Admin, App, AppError, BackgroundChecksum, BackgroundReads, Call, Change, Changes, ConcurrentReads, DiskApp,
     EventError, Leadership, OnDisk, Queries, Record, Remote, RemoteChanges, RemoteOptions, Replica, ReplicaBuilder,

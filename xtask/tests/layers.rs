@@ -110,7 +110,7 @@ fn kv_imports_point_one_way() {
         "store",
         "golden",
         "simulated",
-        "config",
+        "access",
         "service",
     ];
     check("raft-node/kv", &layers);
@@ -126,7 +126,7 @@ fn etcd_imports_point_one_way() {
 
 #[test]
 fn node_imports_point_one_way() {
-    let layers = ["runtime", "client", "sessions", "kv", "fuzzing", "daemon", "cli"];
+    let layers = ["runtime", "client", "sessions", "kv", "config", "fuzzing", "daemon", "cli"];
     check("raft-node", &layers);
 }
 

@@ -12,10 +12,9 @@ use raft_net::ports::Activity;
 use raft_node_api::Consistency;
 use raft_node_cluster::monitoring::{Findings, Health};
 use raft_node_etcd_proto::etcdserverpb::ResponseHeader;
+use raft_node_kv::access::{Access, Right};
 use raft_node_kv::auth::{Auth, Caller, Need};
 use raft_node_kv::commands::{AuthFailure, Command, Phase, Progress, Query, Request};
-use raft_node_kv::config::drop_in::PortOptions;
-use raft_node_kv::config::{Access, Right};
 use raft_node_kv::service::{Announcement, Done, Error, KvService};
 use raft_node_runtime::audit;
 use raft_node_runtime::repair::Repair;
@@ -28,6 +27,7 @@ use super::base::passwords::Passwords;
 use super::base::streams::Lasting;
 use super::hub::{Hub, Subscription};
 use super::metrics::Metrics;
+use crate::base::settings::PortOptions;
 
 /// Messages up to this size do not count as buffered. The number of requests in progress limits them.
 pub(super) const SMALL_BYTES: usize = 8 << 10;

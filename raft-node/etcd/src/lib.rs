@@ -28,7 +28,7 @@ mod port;
 pub mod fuzzing;
 
 pub use api::{Node, SettingNames};
-pub use base::{VERSION, url};
+pub use base::{VERSION, settings, url};
 pub use metrics::Metrics;
 pub use port::gather::{Gathered, gather};
 pub use port::probes::serve_probes;

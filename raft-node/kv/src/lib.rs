@@ -1,11 +1,11 @@
-//! A replicated key-value store: the state machine [`KvStore`], and the [`config`]uration files of the program that
-//! serves it.
+//! A replicated key-value store: the state machine [`KvStore`], and the rules for [`access`] to it.
 //!
 //! The crate `raft-node` re-exports the store as `raft_node::kv`, whose page explains revisions, sessions and limits.
 #![forbid(unsafe_code)]
 
 // Each folder imports only those before it: `commands`, `auth`, `base`, `buffer`, `db`, `backend`, `mvcc`, `store`,
-// `config`, `service`. `mvcc` names neither `buffer` nor `db`.
+// `access`, `service`. `mvcc` names neither `buffer` nor `db`.
+pub mod access;
 #[doc(hidden)]
 pub mod auth;
 mod backend;
@@ -13,7 +13,6 @@ mod base;
 mod buffer;
 #[doc(hidden)]
 pub mod commands;
-pub mod config;
 mod db;
 #[cfg(test)]
 mod golden;

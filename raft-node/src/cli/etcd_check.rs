@@ -7,8 +7,8 @@ use std::path::Path;
 
 use anyhow::{Context as _, Result, bail};
 use raft_node::config::NodeConfig;
-use raft_node::config::drop_in::Listen;
 use raft_node::config::flags::visible;
+use raft_node_etcd::settings::Listen;
 use rustix::fs::{Access, access};
 
 use super::etcd_flags::{self, Given, Translated, WrongSetting};

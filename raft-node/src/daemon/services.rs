@@ -55,7 +55,7 @@ fn port_certificates(config: &NodeConfig) -> Result<Option<Certificates<ServerId
 /// Names in `[access]` that can be meant for the port, but are more likely mistakes.
 fn access_warnings(config: &NodeConfig) -> Vec<String> {
     let has_tls = config.etcd.as_ref().is_some_and(|etcd| etcd.options.tls.is_some());
-    if has_tls && config.drop_in.is_none() { config.access.warnings(&config.cluster) } else { Vec::new() }
+    if has_tls && config.drop_in.is_none() { config.access_warnings() } else { Vec::new() }
 }
 
 fn announcement(config: &NodeConfig) -> Announcement {
@@ -82,8 +82,10 @@ impl Services {
             announcement: announcement(config),
             election_timeout,
         };
-        let port =
-            config.etcd.as_ref().map(|etcd| etcd::Port::bind(etcd, certificates.as_ref().map(Certificates::current)));
+        let port = config
+            .etcd
+            .as_ref()
+            .map(|etcd| etcd::Port::bind(etcd.into(), certificates.as_ref().map(Certificates::current)));
         let port = port.transpose()?;
         let duties = Duties { url: port.as_ref().map(etcd::Port::url), ..duties };
         let application = KvApplication {

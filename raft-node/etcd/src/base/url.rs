@@ -5,7 +5,7 @@ use std::path::Path;
 
 use aws_lc_rs::digest::{SHA256, digest};
 use raft_core::NodeId;
-use raft_node_kv::config::flags::{parse_listen_address, parse_peer_address};
+use raft_node_runtime::cluster::address::{parse_listen_address, parse_peer_address};
 
 /// Most bytes of a URL. Its address must fit into a membership.
 const MAX_BYTES: usize = 270;

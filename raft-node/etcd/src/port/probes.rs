@@ -10,13 +10,13 @@ use hyper_util::rt::{TokioExecutor, TokioIo};
 use raft_net::ports::Activity;
 use raft_net::tcp::ServerIdentity;
 use raft_node_cluster::monitoring::{Exporter, Findings};
-use raft_node_kv::config::drop_in::Listen;
 use tokio::sync::watch;
 use tokio::time::timeout;
 use tokio_rustls::server::TlsStream;
 
 use super::sockets::{self, Accepted, CannotListen, Opened, Stream};
 use super::tls::Tls;
+use crate::base::settings::Listen;
 use crate::services::health::health_document;
 
 /// A connection of HTTP/2 takes new requests only for so long. Then those in progress get time to end.

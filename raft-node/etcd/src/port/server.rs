@@ -11,10 +11,7 @@ use futures_util::future::join_all;
 use parking_lot::Mutex;
 use raft_net::ports::{CLIENT_TIMEOUT, OpenFiles, Origin, Places};
 use raft_net::tcp::ServerIdentity;
-use raft_node_kv::config::EtcdConfig;
-use raft_node_kv::config::Right;
-use raft_node_kv::config::drop_in::Address;
-use raft_node_kv::config::flags::{MAX_CONNECTIONS, USUAL_CONNECTIONS};
+use raft_node_kv::access::Right;
 use tokio::runtime::{self, Runtime};
 use tokio::sync::watch::error::RecvError;
 use tokio::sync::watch::{self};
@@ -30,6 +27,7 @@ use super::{availability, connection, farewell};
 use crate::api::{Api, Client, Node, Token};
 use crate::base::budget::Budget;
 use crate::base::passwords::Passwords;
+use crate::base::settings::{Address, PortSettings};
 use crate::base::streams::Lasting;
 use crate::base::url::{self, SocketUrl};
 use crate::hub::Hub;
@@ -75,7 +73,7 @@ impl Drop for Threads {
 
 /// A port that is bound. It refuses connections until it [serves](Self::serve), so clients turn to another node.
 pub struct Port {
-    config: EtcdConfig,
+    config: PortSettings,
     sockets: Vec<Reserved>,
     tls: Option<watch::Receiver<ServerIdentity>>,
     metrics: Arc<Metrics>,
@@ -92,9 +90,9 @@ pub struct Server {
 }
 
 /// As many places as the settings and the limit of open files allow.
-fn places(config: &EtcdConfig) -> Arc<Places> {
+fn places(config: &PortSettings) -> Arc<Places> {
     let files = OpenFiles::of_process();
-    let expected = if config.max_connections == MAX_CONNECTIONS { USUAL_CONNECTIONS } else { config.max_connections };
+    let expected = config.expected_connections;
     if files.etcd_clients < expected {
         tracing::warn!(
             "the process may open {} files, so the etcd port takes {} connections instead of {expected}: raise `ulimit -n`, or \
@@ -108,10 +106,10 @@ fn places(config: &EtcdConfig) -> Arc<Places> {
 
 impl Port {
     /// `tls` has what the files in `config` hold, as that changes.
-    pub fn bind(config: &EtcdConfig, tls: Option<watch::Receiver<ServerIdentity>>) -> Result<Port, StartError> {
+    pub fn bind(config: PortSettings, tls: Option<watch::Receiver<ServerIdentity>>) -> Result<Port, StartError> {
         let buffered = Budget::new(config.max_buffered_bytes);
         let metrics =
-            Metrics::new(places(config), Budget::new(MAX_CALLS), buffered, GrpcMetrics::new(routes::methods()));
+            Metrics::new(places(&config), Budget::new(MAX_CALLS), buffered, GrpcMetrics::new(routes::methods()));
         let metrics = Arc::new(metrics.with_certificate(tls.clone()));
         let sockets = sockets::reserve(&config.options.listeners)?;
         // TLS, HTTP/2 and protobuf must not hold up the node's loop, which needs a processor, too.
@@ -119,14 +117,7 @@ impl Port {
         let threads =
             runtime::Builder::new_multi_thread().worker_threads(count).thread_name("etcd-api").enable_all().build();
         let threads = threads.map_err(StartError::Threads)?;
-        Ok(Port {
-            config: config.clone(),
-            sockets,
-            tls,
-            metrics,
-            runtime: threads.handle().clone(),
-            threads: Threads(Some(threads)),
-        })
+        Ok(Port { config, sockets, tls, metrics, runtime: threads.handle().clone(), threads: Threads(Some(threads)) })
     }
 
     pub fn metrics(&self) -> Arc<Metrics> {
@@ -207,7 +198,7 @@ impl Server {
 
 /// Opens and closes the port.
 struct Listener {
-    config: EtcdConfig,
+    config: PortSettings,
     url: String,
     reserved: Vec<Reserved>,
     has_opened: AtomicBool,

@@ -3,6 +3,7 @@
 //! The system lets only one socket listen at an address, so URLs that overlap share a socket. The address that a client
 //! has dialled then decides which of these URLs apply to it.
 
+use crate::base::settings::{Address, Listen};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::os::unix::fs::FileTypeExt as _;
 use std::path::{Path, PathBuf};
@@ -11,7 +12,6 @@ use std::sync::atomic::{AtomicU16, Ordering};
 use std::time::Duration;
 use std::{fs, io};
 
-use raft_node_kv::config::drop_in::{Address, Listen};
 use socket2::{Domain, SockAddr, SockRef, Socket, TcpKeepalive, Type};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpSocket, TcpStream, UnixListener, UnixStream};

@@ -13,9 +13,9 @@ use raft_node_api::protocol::MemberChange;
 use raft_node_etcd_proto::etcdserverpb as pb;
 use raft_node_kv::auth::Need;
 use raft_node_kv::commands::{Member, MemberEdit, Members, Phase, State, request};
-use raft_node_kv::config::flags::is_same_address;
 use raft_node_kv::service::Error;
 use raft_node_runtime::audit;
+use raft_node_runtime::cluster::address::is_same;
 use raft_node_runtime::request_log::shown_name;
 use tokio::time::{Instant, sleep};
 use tonic::Code;
@@ -82,7 +82,7 @@ impl Roll {
     fn check_unused(&self, addresses: &[String], except: Option<u64>) -> Result<(), Status> {
         let others = self.members.iter().filter(|member| Some(member.id) != except);
         let mut used = others.flat_map(|member| &member.peer_ur_ls).filter_map(|url| address_of(url).ok());
-        if used.any(|used| addresses.iter().any(|address| is_same_address(address, &used))) {
+        if used.any(|used| addresses.iter().any(|address| is_same(address, &used))) {
             return Err(status(Code::FailedPrecondition, "Peer URLs already exists"));
         }
         Ok(())
@@ -93,8 +93,7 @@ fn describe(client: &Client, id: NodeId, membership: &Membership, state: &State,
     let MemberInfo { address, name } = MemberInfo::decode(&membership.info(id)).unwrap_or_default();
     let (record, is_learner) = (records.get(&id.0), membership.learners().contains(&id));
     let Member { peer_urls, wants_vote, name: announced, client_urls } = record.cloned().unwrap_or_default();
-    let is_current =
-        peer_urls.first().and_then(|url| address_of(url).ok()).is_some_and(|it| is_same_address(&it, &address));
+    let is_current = peer_urls.first().and_then(|url| address_of(url).ok()).is_some_and(|it| is_same(&it, &address));
     // To etcd's clients, a member without a name has not started.
     let (name, client_ur_ls) = match &client.api.node.announcement {
         Some(own) if id == client.kv_service().raft().id() => (own.name.clone(), own.client_urls.clone()),

@@ -7,9 +7,9 @@ use bytes::Bytes;
 use raft_node_api::Consistency;
 use raft_node_etcd_proto::etcdserverpb as pb;
 use raft_node_etcd_proto::etcdserverpb::response_op::Response;
+use raft_node_kv::access::Right;
 use raft_node_kv::auth::Caller;
 use raft_node_kv::commands::{Command, Failure, KeyRange, OpReply, Range, Reading, Request, Txn, TxnReply, request};
-use raft_node_kv::config::Right;
 use raft_node_kv::service::{self, Error, Listed};
 use tonic::Code;
 

@@ -13,9 +13,9 @@ use raft_node_runtime::request_log::Summary;
 
 use super::decoded::Decoded;
 use super::{KvService, key_count, summary, users};
+use crate::access::{Access, Right};
 use crate::auth::Caller;
 use crate::commands::{Command, Failure, Phase, Progress, Query};
-use crate::config::{Access, Right};
 use crate::{auth, commands};
 
 /// What clients and probes are told of the alarm.

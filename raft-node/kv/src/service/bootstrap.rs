@@ -15,7 +15,7 @@ use raft_node_runtime::{Raft, audit, layout};
 /// What a node needs for such a request.
 #[derive(Clone, Debug)]
 pub struct Bootstrap {
-    /// See [`NodeConfig::initial_members`](crate::config::NodeConfig::initial_members).
+    /// See `NodeConfig::initial_members` of the server.
     pub initial_members: BTreeMap<NodeId, String>,
     pub data_dir: PathBuf,
 }

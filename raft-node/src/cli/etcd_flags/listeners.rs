@@ -1,7 +1,7 @@
 //! The URLs at which clients and metrics are served.
 
 use anyhow::Result;
-use raft_node::config::drop_in::{Address, Listen};
+use raft_node_etcd::settings::{Address, Listen};
 use raft_node_etcd::url::{SocketUrl, Url};
 
 use super::given::Given;

@@ -12,9 +12,10 @@ use std::time::Duration;
 use anyhow::{Result, bail};
 use raft_net::tcp::CommonName;
 use raft_node::MemberInfo;
-use raft_node::config::drop_in::{DropIn, KeepAlive, PEER_SECRET, PortOptions};
+use raft_node::config::drop_in::{DropIn, PEER_SECRET};
 use raft_node::config::flags::{MAX_CONNECTIONS, MAX_REQUEST_BYTES, Variables, is_same_address, parse_time};
 use raft_node::config::{NodeConfig, Overrides};
+use raft_node_etcd::settings::{KeepAlive, PortOptions};
 use raft_node_etcd::url::{SocketUrl, Url, address_of};
 use raft_node_kv::commands::MAX_TOTAL;
 

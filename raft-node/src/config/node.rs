@@ -9,17 +9,16 @@ use std::time::Duration;
 use raft_core::{Lease, NodeId};
 use raft_net::CongestionControl;
 use raft_node_api::MemberInfo;
+use raft_node_kv::{KvOptions, MAX_KEY_BYTES, MAX_VALUE_BYTES};
 use raft_node_runtime::cluster::address::{is_same, parse_listen_address, parse_peer_address};
 use raft_node_runtime::server::ServiceLimits;
 use raft_node_runtime::{INFLIGHT_BYTES, SnapshotPolicy, layout, suited};
 use raft_storage::{Engine, JournalOptions};
 use serde::Deserialize;
 
-use super::drop_in::DropIn;
 use super::etcd::{EtcdConfig, EtcdSection};
 use super::value::{Id, count, millis, optional_word, rate, size, switch, word};
 use super::{Access, ConfigError, Content, Naming, Source, TlsFiles, Variables};
-use crate::{KvOptions, MAX_KEY_BYTES, MAX_VALUE_BYTES};
 
 /// With this file in its data directory, the program begins a cluster in spite of `node.join`.
 pub const NEW_CLUSTER: &str = layout::NEW_CLUSTER;
@@ -101,8 +100,9 @@ pub struct NodeConfig {
     /// The size of the store from which the leader refuses puts; absent: only the disk limits it.
     pub quota_bytes: Option<u64>,
     /// There if the node is started in place of etcd. Then `tls` is not used.
+    #[cfg(feature = "program")]
     #[doc(hidden)]
-    pub drop_in: Option<DropIn>,
+    pub drop_in: Option<super::drop_in::DropIn>,
 }
 
 /// Limits for clients.
@@ -133,7 +133,7 @@ impl Default for LogSettings {
 
 /// Form of a log line.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default, Deserialize)]
-#[cfg_attr(feature = "clap", derive(clap::ValueEnum))]
+#[cfg_attr(feature = "program", derive(clap::ValueEnum))]
 #[serde(rename_all = "lowercase")]
 pub enum LogFormat {
     /// Plain text, for people.
@@ -145,11 +145,11 @@ pub enum LogFormat {
 
 /// Storage engine of the log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
-#[cfg_attr(feature = "clap", derive(clap::ValueEnum))]
+#[cfg_attr(feature = "program", derive(clap::ValueEnum))]
 #[serde(rename_all = "lowercase")]
 pub enum EngineName {
     /// RocksDB.
-    #[cfg_attr(feature = "clap", value(name = "rocksdb"))]
+    #[cfg_attr(feature = "program", value(name = "rocksdb"))]
     RocksDb,
     /// A journal: small writes are durable sooner, with less work.
     Journal,
@@ -512,9 +512,10 @@ impl NodeConfig {
         }
         let port = etcd.as_ref().and_then(|etcd| etcd.tls.as_ref());
         let has_other_authority = port.is_some_and(|port| !raft_net::tcp::is_among(&port.ca, &tls.ca));
-        access.validate(source, &cluster, has_other_authority)?;
+        super::access::validate(&access, source, &cluster, has_other_authority)?;
         Ok(NodeConfig {
             etcd,
+            #[cfg(feature = "program")]
             drop_in: None,
             quota_bytes: storage.quota(source)?,
             history_retention: storage.history_retention_ms.map(Duration::from_millis),

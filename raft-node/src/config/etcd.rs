@@ -4,19 +4,19 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use raft_net::tcp::ServerSettings;
+#[cfg(feature = "program")]
+use raft_node_etcd::settings::{PortOptions, PortSettings};
+use raft_node_kv::commands::{MAX_OPERATIONS, MAX_TOTAL};
 use raft_node_runtime::cluster::address::{parse_listen_address, parse_peer_address};
 use serde::Deserialize;
 
-use super::drop_in::PortOptions;
 use super::value::{count, millis, size, switch};
 use super::{ConfigError, Source, TlsFiles};
-use crate::commands::{MAX_OPERATIONS, MAX_TOTAL};
 
 /// Most bytes of a request. Its command may be twice as long, and must fit into an entry.
 pub const MAX_REQUEST_BYTES: usize = 4 << 20;
 /// The default of `etcd.max_connections` in a node's file.
-pub const USUAL_CONNECTIONS: usize = 8192;
+const USUAL_CONNECTIONS: usize = 8192;
 /// The highest value of `etcd.max_connections`. It leaves the limit to the open files.
 pub const MAX_CONNECTIONS: usize = 1 << 20;
 
@@ -47,8 +47,28 @@ pub struct EtcdConfig {
     /// Time between two notifications of progress, for a watcher that wants them and has had no events.
     pub progress_interval: Duration,
     /// What the port goes by. It includes `listen`, `tls` and `client_cert_optional`.
+    #[cfg(feature = "program")]
     #[doc(hidden)]
     pub options: PortOptions,
+}
+
+#[cfg(feature = "program")]
+impl From<&EtcdConfig> for PortSettings {
+    fn from(config: &EtcdConfig) -> Self {
+        let is_unlimited = config.max_connections == MAX_CONNECTIONS;
+        PortSettings {
+            advertise: config.advertise.clone(),
+            public_member_list: config.public_member_list,
+            token_ttl: config.token_ttl,
+            max_request_bytes: config.max_request_bytes,
+            max_txn_ops: config.max_txn_ops,
+            max_connections: config.max_connections,
+            expected_connections: if is_unlimited { USUAL_CONNECTIONS } else { config.max_connections },
+            max_buffered_bytes: config.max_buffered_bytes,
+            progress_interval: config.progress_interval,
+            options: config.options.clone(),
+        }
+    }
 }
 
 #[derive(Deserialize)]
@@ -144,14 +164,17 @@ impl EtcdSection {
         if token_ttl < Duration::from_secs(1) {
             return Err(source.invalid("etcd.token_ttl_ms", "must be at least 1 s; write its unit, like \"300s\""));
         }
-        let settings = tls.clone().map(|TlsFiles { ca, cert, key, crl }| {
-            let mut settings = ServerSettings::new(Some(ca), cert, key);
-            settings.restrictions.revocation_list = crl;
-            settings.is_client_cert_optional = self.client_cert_optional;
-            settings
-        });
         Ok(EtcdConfig {
-            options: PortOptions::new(listen, settings),
+            #[cfg(feature = "program")]
+            options: PortOptions::new(
+                listen,
+                tls.clone().map(|TlsFiles { ca, cert, key, crl }| {
+                    let mut settings = raft_net::tcp::ServerSettings::new(Some(ca), cert, key);
+                    settings.restrictions.revocation_list = crl;
+                    settings.is_client_cert_optional = self.client_cert_optional;
+                    settings
+                }),
+            ),
             client_cert_optional: self.client_cert_optional,
             public_member_list: self.public_member_list,
             token_ttl,

@@ -11,6 +11,7 @@
 
 mod access;
 mod client;
+#[cfg(feature = "program")]
 #[doc(hidden)]
 pub mod drop_in;
 mod etcd;
@@ -24,15 +25,13 @@ use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
 
-pub use access::Access;
-#[doc(hidden)]
-pub use access::{PortClient, Right};
 pub use client::ClientFile;
 pub use etcd::EtcdConfig;
 pub use node::{EngineName, Limits, LogFormat, LogSettings, NodeConfig, Overrides};
 use raft_core::NodeId;
 use raft_net::TlsIdentity;
 use raft_net::pki::RevocationList;
+pub use raft_node_kv::access::{Access, Right};
 use raft_node_runtime::cluster::address;
 pub use raft_node_runtime::cluster::address::is_address;
 use serde::Deserialize;
@@ -47,7 +46,7 @@ pub mod flags {
         is_same as is_same_address, parse_listen_address, parse_peer_address,
     };
 
-    pub use super::etcd::{MAX_CONNECTIONS, MAX_REQUEST_BYTES, USUAL_CONNECTIONS};
+    pub use super::etcd::{MAX_CONNECTIONS, MAX_REQUEST_BYTES};
     pub use super::node::NEW_CLUSTER;
     pub use super::path::{check_path, is_descriptor, is_stream};
     pub use super::text::{is_key_material, read as read_text, visible};

@@ -1,12 +1,9 @@
-//! Which clients may do what.
+//! Which clients may do what, by the names in their certificates.
 
 use std::collections::BTreeSet;
 
-use raft_net::CertifiedName;
 use raft_node_api::protocol::{DEFAULT_ADMINISTRATOR, Request, Response};
 use serde::Deserialize;
-
-use super::{ConfigError, Source};
 
 /// Rights of clients, by the names in their certificates. All may read, and ask for a node's status.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
@@ -20,11 +17,13 @@ pub struct Access {
 
 /// What a client may do. Each right includes those before it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-#[doc(hidden)]
 #[non_exhaustive]
 pub enum Right {
+    /// Read keys and the status.
     Read,
+    /// Change keys.
     Write,
+    /// Change the membership, transfer leadership, and have snapshots and backups made.
     Administer,
 }
 
@@ -41,52 +40,7 @@ pub enum PortClient<'a> {
 }
 
 impl Access {
-    /// Refuses names that no certificate can have: the reader that is meant by one would be allowed to write. If the
-    /// port of etcd's API `has_other_authority` than the cluster's, a certificate there may have nearly any name.
-    pub(super) fn validate(
-        &self,
-        source: &Source<'_>,
-        cluster: &str,
-        has_other_authority: bool,
-    ) -> Result<(), ConfigError> {
-        for (key, name) in self.names() {
-            let Err(error) = CertifiedName::client(cluster, name).dns_name() else { continue };
-            if CertifiedName::from_dns_name(&name.trim().to_ascii_lowercase()).is_some() {
-                let problem = format!(
-                    "has a name that no client can have: `{name}`. Write only what was given to `cert client --name`, \
-                     which is the part before `.client`"
-                );
-                return Err(source.invalid(key, problem));
-            }
-            if !has_other_authority {
-                return Err(source.invalid(key, format!("has a name that no client can have: {error}")));
-            }
-        }
-        Ok(())
-    }
-
-    /// A warning for each name that only a certificate of another authority than the cluster's can have.
-    #[doc(hidden)]
-    pub fn warnings(&self, cluster: &str) -> Vec<String> {
-        let foreign = self.names().filter(|(_, name)| CertifiedName::client(cluster, *name).dns_name().is_err());
-        let warning = |(key, name): (&str, &String)| {
-            let name = raft_net::harmless(name);
-            format!(
-                "`{key}` has `{name}`, which no certificate from `raft-node cert client` can have: it applies only at \
-                 the etcd port, to exactly this common name"
-            )
-        };
-        foreign.map(warning).collect()
-    }
-
-    /// All names, each with the key of its list.
-    fn names(&self) -> impl Iterator<Item = (&'static str, &String)> {
-        let administrators = self.administrators.iter().flatten().map(|name| ("access.administrators", name));
-        administrators.chain(self.readers.iter().map(|name| ("access.readers", name)))
-    }
-
     /// The most that `client` may do.
-    #[doc(hidden)]
     pub fn right(&self, client: &str) -> Right {
         let is_administrator = match &self.administrators {
             Some(administrators) => administrators.contains(client),
@@ -145,8 +99,7 @@ impl Access {
     }
 
     /// Checks whether `client` has the right that is `needed`. An error is the response that it gets instead.
-    #[doc(hidden)]
-    pub fn require(&self, client: &str, needed: Right) -> Result<(), Response> {
+    pub(crate) fn require(&self, client: &str, needed: Right) -> Result<(), Response> {
         let what = match needed {
             // Every client has this right.
             Right::Read => return Ok(()),

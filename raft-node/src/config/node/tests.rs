@@ -75,7 +75,7 @@ fn only_another_authority_at_the_etcd_port_allows_other_names() {
              [etcd]\nlisten = '127.0.0.1:2'\nca = '{ca}'\ncert = 'cert'\nkey = 'key'\n"
         );
         let config = NodeConfig::parse(&dir.path().join("node.toml"), &text, Overrides::default());
-        config.ok().map(|config| config.access.warnings("demo").len())
+        config.ok().map(|config| config.access_warnings().len())
     };
     for (ca, misspelt) in [("own", None), ("copy", None), ("both", Some(1))] {
         let found = ["dash", "Dash", "dash.client.demo.raft.internal"].map(|name| warnings(ca, name));
