@@ -5,6 +5,8 @@
 //!
 //! The work of a turn is proportional to the groups in which something has happened. The others are not even looked at.
 
+mod bootstrap;
+
 use std::collections::HashSet;
 use std::pin::pin;
 use std::sync::Arc;
@@ -13,11 +15,11 @@ use std::time::Duration;
 
 use raft_core::driver::Budgets;
 use raft_core::{Envelope, GroupId, Input, Instant, LogIndex, NodeId};
-use raft_net::founding::{Answer, Foundings};
-use raft_net::{CloseCode, Inbound, Transport};
+use raft_net::{Inbound, Transport};
 use raft_node_api::MemberInfo;
 use tokio::sync::{mpsc as queue, watch};
 
+use self::bootstrap::{BARRED, forget_new_cluster};
 use super::alarms::Alarms;
 use super::control::{Asked, Control, GroupFiles, GroupStatus};
 use super::group::Group;
@@ -26,13 +28,11 @@ use super::open::{Opened, Reservation, Tools};
 use super::ports::Outlets;
 use crate::base::error::{Fatal, GroupError};
 use crate::base::requests::request::{Life, Request, Stopped, refuse};
-use crate::founding::rules::Stop;
 use crate::peers::origin::Verdict;
 use crate::peers::roster::LocalMember;
-use crate::peers::status::{Advance, Participation, Reception, depends_on_others, is_empty_founder};
+use crate::peers::status::{Advance, Participation, Reception, depends_on_others};
 use crate::snapshot::event::SnapshotEvent;
 use crate::workers::inbox::{Internal, News};
-use crate::workers::new_cluster;
 use crate::workers::queries::Spent;
 use crate::workers::writer::Order;
 
@@ -42,11 +42,6 @@ const MAX_DRAIN: usize = 4096;
 /// also does so after [`TIME_AT_A_TIME`].
 const GROUPS_AT_A_TIME: usize = 256;
 const TIME_AT_A_TIME: Duration = Duration::from_millis(2);
-/// Logged for a group in which this node takes no part, because it has forgotten what it promised there.
-const BARRED: &str = "nothing is on the disk, and others know this node with another data directory: it takes no part";
-/// Logged for a founder that would otherwise begin a second cluster.
-const KEPT_OUT: &str = "nothing is on the disk, and a cluster that does not admit this node runs at this peer's address: \
-    it begins no cluster";
 /// Longest time for which the timer is set, also when no group has an alarm.
 const LONGEST_SLEEP: Duration = Duration::from_hours(1);
 
@@ -259,19 +254,6 @@ impl<T: Transport> Host<T> {
         }
     }
 
-    /// Lets the groups go on that have waited for the node to be bound.
-    fn end_wait_for_home(&mut self, now: Instant) {
-        self.awaits_home = false;
-        self.reception.await_home(false);
-        for group in self.groups.values_mut().filter(|group| group.participation == Participation::AwaitsHome) {
-            group.participation = self.reception.participation(now, group.driver.core());
-            if group.participation.is_free() {
-                group.driver.restart_election_timer(now);
-            }
-            activate(&mut self.active, group);
-        }
-    }
-
     /// `since` is when other tasks last had their share.
     async fn give_turns(&mut self, now: Instant, since: &mut Instant) {
         let mut active = std::mem::take(&mut self.active);
@@ -475,56 +457,6 @@ impl<T: Transport> Host<T> {
         }
     }
 
-    /// Handles the `answer` of the node at `address` to an inquiry.
-    fn answered(&mut self, now: Instant, peer: NodeId, address: String, answer: Answer) -> Result<(), Fatal> {
-        if let Some(group) = self.groups.get_mut(&GroupId::FIRST)
-            && let Some(binding) = &mut group.binding
-            && let Some(stop) = binding.hear(now, group.driver.core(), (peer, &address), answer)
-        {
-            return Err(Fatal::RecoveredElsewhere { address, is_certain: stop == Stop::ForGood });
-        }
-        self.check_kept_out(now);
-        Ok(())
-    }
-
-    /// Keeps an empty founder from beginning a cluster beside another one, or lets it go on.
-    fn check_kept_out(&mut self, now: Instant) {
-        let Some(group) = self.groups.get_mut(&GroupId::FIRST) else { return };
-        let Some(binding) = &group.binding else { return };
-        // A lone founder is kept out by calls, whatever the callers answer when it asks them in turn.
-        if group.participation.holds_outputs() {
-            return;
-        }
-        let by = binding.kept_out_by(self.reception.accepted_by()).filter(|_| is_empty_founder(group.driver.core()));
-        if !self.reception.keep_out(by) || group.participation == Participation::Barred {
-            return;
-        }
-        if let Some(peer) = by {
-            tracing::error!(%peer, "{KEPT_OUT}");
-        }
-        group.participation = self.reception.participation(now, group.driver.core());
-        if group.participation.is_free() {
-            group.driver.restart_election_timer(now);
-        }
-        activate(&mut self.active, group);
-    }
-
-    fn accepted(&mut self, now: Instant, peer: NodeId) {
-        self.reception.accepted(peer);
-        if let Some(group) = self.groups.get_mut(&GroupId::FIRST)
-            && let Some(binding) = &mut group.binding
-        {
-            binding.accepted_by(peer);
-            // A leader may have waited for this peer before it draws the founding id.
-            group.own.look_at_members = Instant(0);
-            activate(&mut self.active, group);
-        }
-        self.check_kept_out(now);
-        for group in self.groups.values_mut().filter(|group| !group.participation.is_free()) {
-            activate(&mut self.active, group);
-        }
-    }
-
     /// Handles what a peer says of itself. If that is new, the leaders check whether the log says the same.
     fn tells(&mut self, peer: NodeId, about: &[u8]) {
         let Some(info) = MemberInfo::decode(about) else {
@@ -534,19 +466,6 @@ impl<T: Transport> Host<T> {
             for group in self.groups.values_mut().filter(|group| group.membership().contains(peer)) {
                 group.own.look_at_members = Instant(0);
                 activate(&mut self.active, group);
-            }
-        }
-    }
-
-    fn refused(&mut self, peer: NodeId, code: CloseCode, reason: String) {
-        if !self.reception.refused(peer, code, reason) {
-            return;
-        }
-        for (id, group) in &mut self.groups {
-            if group.participation != Participation::Barred && depends_on_others(group.driver.core()) {
-                group.participation = Participation::Barred;
-                activate(&mut self.active, group);
-                tracing::error!(group = %id.name(), %peer, "{BARRED}");
             }
         }
     }
@@ -664,11 +583,6 @@ impl<T: Transport> Host<T> {
         group == GroupId::FIRST && self.home.is_some()
     }
 
-    /// Has a lone founder listen for former members. To be called before the home group is installed.
-    pub(crate) fn listen_to(&mut self, callers: Foundings) {
-        self.reception.listen_to(callers);
-    }
-
     fn end(&mut self, id: GroupId, result: Result<(), Arc<Fatal>>) {
         let Some(mut group) = self.groups.remove(&id) else { return };
         self.alarms.clear(id, &mut group.alarm);
@@ -695,14 +609,6 @@ impl<T: Transport> Host<T> {
             }
         }
         Fatal::ThreadLost(thread)
-    }
-}
-
-/// Has the writer delete the operator's request for a new cluster, ahead of later writes of the log.
-fn forget_new_cluster(tools: &Tools) {
-    if let (Some(dir), Some(_)) = (tools.data_dir.clone(), &tools.reports) {
-        // If the writer is gone, the loop will hear of that.
-        drop(tools.writer.send(Order::Peers(Box::new(move || new_cluster::delete(&dir)))));
     }
 }
 

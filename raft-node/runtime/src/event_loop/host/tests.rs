@@ -7,8 +7,8 @@ use raft_core::{
     AppendEntries, Entries, EntryKind, Envelope, HardState, Heartbeat, LogId, LogIndex, Membership, Message, Segment,
     SnapshotId, SnapshotMeta, SnapshotReceived, Term, Write, WriteSeq,
 };
-use raft_net::Incarnation;
 use raft_net::memory::{MemoryNetwork, MemoryTransport};
+use raft_net::{CloseCode, Incarnation};
 use raft_node_api::{Replies, StateMachine};
 use raft_storage::{MemoryStorage, Storage};
 use tokio::sync::oneshot;
