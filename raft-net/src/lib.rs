@@ -111,32 +111,18 @@ pub mod founding {
 }
 
 pub use quic::client::ClientEndpoint;
-#[doc(hidden)]
-pub use quic::config::NetSettings;
-pub use quic::config::{Limits, NetConfig};
+pub use quic::config::{Limits, NetConfig, NetSettings};
 pub use quic::congestion::CongestionControl;
 pub use quic::endpoint::{Certificates, ClientConnection, QuicTransport};
 pub use quic::error::{DialError, NetError};
 pub use quic::metrics::{NetMetrics, NetStats, Reject, Traffic};
-#[doc(hidden)]
-pub use quic::reports::PeerTraffic;
-pub use quic::reports::Reports;
-#[doc(hidden)]
+pub use quic::reports::{PeerTraffic, Reports};
 pub use quic::requests::{NoStream, PeerConnection, RequestStream};
 pub use text::harmless;
 pub use tls::explain::explain;
-#[doc(hidden)]
-pub use tls::hosts;
-pub use tls::identity::{ALPN_CLIENT, ALPN_NODE, TlsError, TlsIdentity};
-// For the program `raft-node`.
-#[doc(hidden)]
-pub use tls::identity::{ALPN_FORWARD, ALPN_HOST, ALPN_HOST_FORWARD};
+pub use tls::identity::{ALPN_CLIENT, ALPN_FORWARD, ALPN_HOST, ALPN_HOST_FORWARD, ALPN_NODE, TlsError, TlsIdentity};
 pub use tls::names::{CertifiedName, NameError, PeerIdentity};
-pub use tls::pki;
-#[doc(hidden)]
-pub use tls::tcp;
-#[doc(hidden)]
-pub use tls::tcp_client;
+pub use tls::{hosts, pki, tcp, tcp_client};
 pub use transport::{Inbound, Transport};
 pub use wire::close::CloseCode;
 pub use wire::codec::{Channel, Decoded, Preface, append_frame_len, decode, encode, encode_preface};

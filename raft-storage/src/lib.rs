@@ -176,12 +176,13 @@ pub use journal::{JournalOptions, JournalReader, JournalStorage};
 pub use memory::{MemoryReader, MemoryStorage};
 pub use metrics::StorageMetrics;
 pub use outline::advance;
+pub use rocks::Pace;
 pub use rocks::{
     Acquaintance, FramingError, Health, Identity, KnownPeers, Options, RocksReader, RocksStorage, check_framing,
     cut_unfinished_write, ingested_paths,
 };
 #[doc(hidden)]
-pub use rocks::{Pace, roll_back_manifest, scrub_database};
+pub use rocks::{roll_back_manifest, scrub_database};
 pub use storage::{RecoveredLog, Storage, StorageReader};
 pub use store::{Engine, Store, StoreOptions, StoreReader};
 pub use turns::head_start;

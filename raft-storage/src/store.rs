@@ -150,7 +150,6 @@ impl Store {
     ///
     /// # Errors
     /// [`StorageError::Mixed`]. Whatever else is wrong is left to `open`.
-    #[doc(hidden)]
     pub fn check_unmixed(dir: &Path, mark_file: &Path) -> Result<(), StorageError> {
         let Ok(marks) = MarkFile::read(mark_file.to_owned()) else { return Ok(()) };
         journal::copies::check_unmixed(dir, &marks)?;
@@ -264,7 +263,6 @@ impl StoreReader {
     ///
     /// # Errors
     /// A file [is damaged](StorageError::is_damage), or cannot be read.
-    #[doc(hidden)]
     pub fn scrub_files(&self, pace: Pace<'_>) -> Result<(), StorageError> {
         match self {
             StoreReader::RocksDb(reader) => reader.scrub_files(pace),

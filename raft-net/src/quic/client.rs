@@ -60,7 +60,6 @@ impl ClientEndpoint {
     ///
     /// # Errors
     /// As for `new`.
-    #[doc(hidden)]
     pub fn of_node(tls: &TlsIdentity, settings: NetSettings) -> Result<Self, NetError> {
         let NetSettings { limits, congestion_control, tcp_at_once, tcp: _ } = settings;
         Ok(ClientEndpoint { congestion_control, tcp_at_once, ..Self::forwarding(tls, limits)? })
@@ -112,7 +111,6 @@ impl ClientEndpoint {
     ///
     /// # Errors
     /// The certificate is not usable.
-    #[doc(hidden)]
     pub fn renewed(&self, tls: &TlsIdentity) -> Result<Self, NetError> {
         let config = dialling(tls, &self.limits, self.congestion_control, self.alpn)?;
         Ok(ClientEndpoint { config, tls: tls.clone(), ..self.clone() })
@@ -182,7 +180,6 @@ impl ClientEndpoint {
     ///
     /// # Errors
     /// As for [`connect`](Self::connect). The node in the error means nothing.
-    #[doc(hidden)]
     pub async fn name_at(&self, address: &str) -> Result<Option<CertifiedName>, DialError> {
         // Does not fail: this endpoint's own settings were made of the same certificate.
         let Ok(any_node) = self.tls.client_config_for_any_node() else { return Ok(None) };
@@ -195,7 +192,6 @@ impl ClientEndpoint {
     ///
     /// # Errors
     /// Why there is no answer, in words.
-    #[doc(hidden)]
     pub async fn ask_statement(&self, address: &str) -> Result<Statement, String> {
         let connection = self.connect(ANY_NODE, address).await.map_err(|error| match error {
             DialError::Timeout { .. } => {

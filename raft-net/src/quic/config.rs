@@ -90,7 +90,6 @@ impl NetConfig {
     }
 
     /// Takes over all of `settings`.
-    #[doc(hidden)]
     #[must_use]
     pub fn with_settings(self, settings: NetSettings) -> Self {
         let NetSettings { limits, congestion_control, tcp, tcp_at_once } = settings;

@@ -244,7 +244,6 @@ impl NetMetrics {
     }
 
     /// The number of places for clients, if each has a request in progress, so that a new client would be refused.
-    #[doc(hidden)]
     pub fn refuses_clients(&self) -> Option<usize> {
         self.client_places.as_ref().filter(|places| places.refuses_all()).map(|places| places.limit())
     }

@@ -63,7 +63,6 @@ pub struct PeerTraffic {
 
 impl Reports {
     /// The traffic with each peer.
-    #[doc(hidden)]
     pub fn traffic(&self) -> BTreeMap<NodeId, PeerTraffic> {
         let links = self.shared.upgrade().map_or_default(|shared| shared.links.lock().clone());
         let traffic = |link: Arc<Link>| PeerTraffic {
@@ -77,13 +76,11 @@ impl Reports {
     }
 
     /// The transport's settings.
-    #[doc(hidden)]
     pub fn settings(&self) -> &NetSettings {
         &self.settings
     }
 
     /// The certificate that the transport uses, as it is renewed.
-    #[doc(hidden)]
     pub fn tls(&self) -> watch::Receiver<TlsIdentity> {
         self.tls.clone()
     }
@@ -96,7 +93,6 @@ impl Reports {
 
     /// Says that the present addresses of the peers are committed. Where certificates name hosts, that ends the
     /// connections with peers at their former hosts.
-    #[doc(hidden)]
     pub fn addresses_are_committed(&self) {
         if let Some(shared) = self.shared.upgrade() {
             shared.addresses_committed.send_replace(());
@@ -113,8 +109,8 @@ impl Reports {
         }
     }
 
-    /// Reports that neither replace those on other topics nor are taken for them.
-    #[doc(hidden)]
+    /// Reports that neither replace those on other topics nor are taken for them. The ASCII letters are reserved for
+    /// `raft-node`.
     #[must_use]
     pub fn on_topic(&self, topic: u8) -> Self {
         Reports { topic, ..self.clone() }
@@ -133,7 +129,6 @@ impl Reports {
     }
 
     /// Returns what [`exchange`](Self::exchange) does, but sends nothing.
-    #[doc(hidden)]
     pub fn received(&self) -> BTreeMap<NodeId, Option<Bytes>> {
         let Some(shared) = self.shared.upgrade() else { return BTreeMap::new() };
         let connected = connected(&shared);
@@ -149,7 +144,6 @@ impl Reports {
     }
 
     /// The connection to `peer`, if there is one.
-    #[doc(hidden)]
     pub fn for_requests(&self, peer: NodeId) -> Option<PeerConnection> {
         let link = self.shared.upgrade()?.links.lock().get(&peer)?.clone();
         link.connection().map(PeerConnection)

@@ -162,7 +162,6 @@ impl TlsIdentity {
     ///
     /// # Errors
     /// As for [`load`](Self::load). A certificate that lacks the holder's host is [no error](Self::names_own_host).
-    #[doc(hidden)]
     pub fn of_hosts(holder: Holder, files: &HostFiles) -> Result<Self, TlsError> {
         let revoked = files.restrictions.load_list()?;
         let restrictions = files.restrictions.clone();
@@ -183,7 +182,6 @@ impl TlsIdentity {
     ///
     /// # Errors
     /// No certificate can be made.
-    #[doc(hidden)]
     pub fn from_secret(holder: Holder, secret: &str, former: Option<&str>) -> Result<Self, PkiError> {
         let seed = |secret: &str| {
             hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, secret.as_bytes()), b"raft-node peer authority 1")
@@ -196,13 +194,11 @@ impl TlsIdentity {
     }
 
     /// Whether its certificate names hosts, or comes from a secret.
-    #[doc(hidden)]
     pub fn names_hosts(&self) -> bool {
         self.hosts().is_some()
     }
 
     /// `false` if peers would refuse the certificate, because it lacks the holder's host.
-    #[doc(hidden)]
     pub fn names_own_host(&self) -> bool {
         self.hosts().is_none_or(|hosts| hosts.is_for(self.chain(), &hosts.holder.address))
     }

@@ -37,7 +37,7 @@ pub const ALPN_NODE: &[u8] = b"raft/12";
 /// ALPN protocol between clients and nodes. The number is the version of its format.
 pub const ALPN_CLIENT: &[u8] = b"raft-client/2";
 /// ALPN protocol in which a node forwards requests to another, if no connection between the two as peers can carry them.
-/// The node that dials states its [founding](crate::founding), and goes on in the format of [`ALPN_CLIENT`].
+/// The node that dials states its cluster's founding id, and goes on in the format of [`ALPN_CLIENT`].
 pub const ALPN_FORWARD: &[u8] = b"raft-forward/2";
 /// ALPN protocol between nodes whose certificates name [hosts](crate::hosts): a statement, and then [`ALPN_NODE`].
 pub const ALPN_HOST: &[u8] = b"raft-host/3";

@@ -47,7 +47,6 @@ fn claims_secret(chain: &[CertificateDer<'_>]) -> bool {
 impl TlsIdentity {
     /// Joins an identity from files and one from a secret, in either order. The dates and the host that the result
     /// reports are those of `self`. No peer may show the secret [yet](Self::with_secret_peers).
-    #[doc(hidden)]
     #[must_use]
     pub fn beside(mut self, other: TlsIdentity) -> Self {
         self.other = Some(Arc::new(other));
@@ -55,7 +54,6 @@ impl TlsIdentity {
     }
 
     /// Sets the peers that may show the secret. A transport that gets the result cuts off the others.
-    #[doc(hidden)]
     #[must_use]
     pub fn with_secret_peers(mut self, peers: SecretPeers) -> Self {
         self.secret_peers = Arc::new(peers);
@@ -63,7 +61,6 @@ impl TlsIdentity {
     }
 
     /// The peers that may show the secret.
-    #[doc(hidden)]
     pub fn secret_peers(&self) -> &SecretPeers {
         &self.secret_peers
     }

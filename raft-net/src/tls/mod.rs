@@ -5,7 +5,6 @@ mod any_name;
 mod authority;
 pub(crate) mod explain;
 mod filter;
-#[doc(hidden)]
 pub mod hosts;
 pub(crate) mod identity;
 mod mixed;
@@ -14,7 +13,6 @@ pub(crate) mod pair;
 mod pem;
 pub mod pki;
 mod revocation;
-#[doc(hidden)]
 pub mod tcp;
 #[doc(hidden)]
 pub mod tcp_client;

@@ -260,7 +260,6 @@ impl<'a> Command<'a> {
     }
 
     /// The bytes of a [`Command::InSession`] around this command, which is not encoded by itself first.
-    #[doc(hidden)]
     pub fn encode_in_session(&self, Ticket { session, serial, first_unanswered }: Ticket) -> Bytes {
         encoded(&(IN_SESSION, session, serial, first_unanswered, length(self), self))
     }
@@ -347,7 +346,10 @@ impl<'a> Answer<'a> {
     }
 }
 
-#[doc(hidden)]
+/// Checks a key as the store does.
+///
+/// # Errors
+/// The key is empty, or longer than [`MAX_KEY_BYTES`].
 pub fn check_key(key: &[u8]) -> Result<(), Refusal> {
     match key.len() {
         0 => Err(Refusal::EmptyKey),

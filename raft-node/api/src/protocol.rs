@@ -42,7 +42,6 @@ use raft_core::driver::RequestError;
 
 /// The service has closed the connection without reading anything from it, so a client may repeat any request. Far from
 /// the numbers of `raft_net::CloseCode`, with which a program may close a connection that has been served.
-#[doc(hidden)]
 pub const CLOSE_TOO_MANY: u32 = 0x3000;
 
 /// The name of the only client that may administer the server, a `Replica` or `Shards`, unless their settings say otherwise.
@@ -336,7 +335,6 @@ pub struct Member {
 
 impl Member {
     /// All members of a `membership`.
-    #[doc(hidden)]
     pub fn all_of(membership: &Membership) -> BTreeMap<NodeId, Member> {
         let role = |id: &NodeId| match (membership.voters().contains(id), membership.outgoing().contains(id)) {
             (true, false) if membership.is_joint() => "incoming",
@@ -367,13 +365,11 @@ impl Member {
     }
 
     /// Whether it has a vote in the old configuration, or in the only one.
-    #[doc(hidden)]
     pub fn votes_before_change(&self) -> bool {
         self.is_voter() || self.role == "outgoing"
     }
 
     /// Whether it has a vote in the new configuration, or in the only one.
-    #[doc(hidden)]
     pub fn votes_after_change(&self) -> bool {
         self.is_voter() || self.role == "incoming"
     }
@@ -596,7 +592,6 @@ impl Frame {
 
 impl Request {
     /// The name of its variant, for logs.
-    #[doc(hidden)]
     pub fn kind(&self) -> &'static str {
         match self {
             Request::Write { .. } => "Write",
@@ -706,7 +701,6 @@ impl Response {
 }
 
 /// Whether what stands in the way of a change may go away by itself.
-#[doc(hidden)]
 pub fn may_pass(error: &ChangeError) -> bool {
     matches!(
         error,

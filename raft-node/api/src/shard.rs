@@ -11,7 +11,6 @@ pub struct ShardId(pub u32);
 
 impl ShardId {
     /// In a request, this stands for the generation that the shard has now.
-    #[doc(hidden)]
     pub const ANY_GENERATION: u32 = u32::MAX;
 
     /// The Raft group of one generation of the shard. Generations count from 1, and a recovery begins a higher one.
@@ -20,7 +19,6 @@ impl ShardId {
     }
 
     /// What a caller names as the group if it does not know the generation.
-    #[doc(hidden)]
     pub fn any_generation(self) -> GroupId {
         self.group(Self::ANY_GENERATION)
     }

@@ -24,12 +24,9 @@ mod simulated;
 mod store;
 
 pub use base::error::KvError;
-#[doc(hidden)]
 pub use base::feed::Detail;
 pub use base::identity::KvIdentity;
-#[doc(hidden)]
-pub use base::monitor::Checksum;
-pub use base::monitor::KvMonitor;
+pub use base::monitor::{Checksum, KvMonitor};
 pub use db::open::KvOptions;
 pub use raft_node_api::kv::{
     Answer, Command, DecodeError, Item, MAX_KEY_BYTES, MAX_SCAN_BYTES, MAX_SCAN_ITEMS, MAX_SESSION_REPLIES,
@@ -40,5 +37,4 @@ pub use store::KvStore;
 pub use store::convert::convert_snapshot;
 #[doc(hidden)]
 pub use store::import::Import;
-#[doc(hidden)]
 pub use store::{export, foreign};

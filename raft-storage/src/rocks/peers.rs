@@ -68,7 +68,6 @@ impl KnownPeers {
     }
 
     /// All known nodes with their incarnations, ordered by id.
-    #[doc(hidden)]
     pub fn all(&self) -> Vec<(NodeId, u128)> {
         self.known.lock().iter().map(|(node, incarnation)| (*node, *incarnation)).collect()
     }

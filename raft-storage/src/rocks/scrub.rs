@@ -18,7 +18,6 @@ pub type Pace<'a> = &'a mut dyn FnMut(u64) -> bool;
 ///
 /// # Errors
 /// A file [is damaged](StorageError::is_damage), or cannot be read.
-#[doc(hidden)]
 pub fn scrub_database(db: &DB, pace: Pace<'_>) -> Result<(), StorageError> {
     let Some(first) = find_damage(db, pace)? else { return Ok(()) };
     match find_damage(db, pace)? {

@@ -32,7 +32,6 @@ pub struct ClientConnection {
     pub name: String,
     /// For a peer that forwards on the connection that it has as a peer: its stream. Then no other stream of the connection
     /// is the receiver's, and the connection must not be closed.
-    #[doc(hidden)]
     pub stream: Option<(SendStream, RecvStream)>,
     activity: Arc<Activity>,
     /// Keeps the connection from being displaced by a new client.

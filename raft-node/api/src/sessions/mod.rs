@@ -12,12 +12,7 @@ mod once;
 mod session;
 mod table;
 
-#[doc(hidden)]
 pub use envelope::{Answer, Envelope, command_of};
 pub use once::Once;
-#[doc(hidden)]
-pub use session::has_expired;
-pub use session::{Route, Session, SessionError};
-#[doc(hidden)]
-pub use table::first_serial;
-pub use table::{Refused, SessionLimits, Sessions, Ticket};
+pub use session::{Route, Session, SessionError, has_expired};
+pub use table::{Refused, SessionLimits, Sessions, Ticket, first_serial};

@@ -95,7 +95,6 @@ impl Session {
     }
 
     /// Frees the memory of the newest command, which then cannot be retried.
-    #[doc(hidden)]
     pub fn forget(&mut self) {
         self.newest = stamp(self.id, 0, &[]);
     }

@@ -229,7 +229,6 @@ impl<R: Serialize + DeserializeOwned> Sessions<R> {
     }
 
     /// The highest serial number whose reply the session keeps.
-    #[doc(hidden)]
     pub fn highest_serial(&self, session: u64) -> Option<u64> {
         self.open.get(&session)?.replies.highest_serial()
     }

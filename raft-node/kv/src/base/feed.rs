@@ -60,7 +60,6 @@ impl Feed {
 
 /// For the watchers.
 impl Feed {
-    #[doc(hidden)]
     pub fn set_wanted(&mut self, wanted: Option<Detail>) {
         self.wanted = wanted;
         if wanted.is_none() {
@@ -69,7 +68,6 @@ impl Feed {
     }
 
     /// Takes some of the changes from this revision on, if the feed has them in such detail. Earlier ones are dropped.
-    #[doc(hidden)]
     pub fn take(&mut self, from: i64, detail: Detail) -> Option<Changes> {
         let mut taken = Changes { changes: Vec::new(), next: from };
         let mut bytes = 0;

@@ -83,7 +83,6 @@ impl KvMonitor {
     }
 
     /// Waits until [`check`](Self::check) fails.
-    #[doc(hidden)]
     pub async fn failed(&self) {
         self.0.failure.wait().await;
     }
@@ -95,8 +94,7 @@ impl KvMonitor {
     }
 
     /// The part of [`needed_bytes`](Self::needed_bytes) that not even the end of a lease may take.
-    #[doc(hidden)]
-    pub fn needed_without_leases(&self) -> u64 {
+    pub(crate) fn needed_without_leases(&self) -> u64 {
         let load = |bytes: &AtomicU64| bytes.load(Ordering::Relaxed);
         // A compaction that is under way has taken a part of its room already.
         let on_disk = if self.is_short_of_space() { self.file_bytes() } else { 0 };
@@ -195,31 +193,26 @@ impl KvMonitor {
     }
 
     /// Fails the store because of damage that only a comparison with others could show.
-    #[doc(hidden)]
     pub fn report_damage(&self, what: String) {
         self.fail(KvError::Damaged { dir: self.0.dir.clone(), what });
     }
 
     /// Bytes of the store's files and buffers.
-    #[doc(hidden)]
     pub fn size(&self) -> u64 {
         self.0.live.load(Ordering::Relaxed) + self.0.buffered.load(Ordering::Relaxed)
     }
 
     /// The [`size`](Self::size) without the values that are known to be obsolete.
-    #[doc(hidden)]
     pub fn size_in_use(&self) -> u64 {
         self.size().saturating_sub(self.0.garbage.load(Ordering::Relaxed))
     }
 
     /// The part of the [`size`](Self::size) that is in memory only.
-    #[doc(hidden)]
-    pub fn buffered_bytes(&self) -> u64 {
+    pub(crate) fn buffered_bytes(&self) -> u64 {
         self.0.buffered.load(Ordering::Relaxed)
     }
 
-    #[doc(hidden)]
-    pub fn is_short_of_space(&self) -> bool {
+    pub(crate) fn is_short_of_space(&self) -> bool {
         self.0.is_short_of_space.load(Ordering::Relaxed)
     }
 

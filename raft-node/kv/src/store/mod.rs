@@ -136,7 +136,6 @@ impl KvStore {
     }
 
     /// The revision of history. Without history, the index of the last entry: no key has a higher revision.
-    #[doc(hidden)]
     pub fn last_revision(&self) -> i64 {
         if self.mvcc.is_on() { self.mvcc.revision() } else { self.applied.index.0.cast_signed() }
     }
