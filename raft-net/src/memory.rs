@@ -18,7 +18,7 @@ use crate::wire::snapshot::{OutgoingSnapshot, ReceiveError, SNAPSHOT_CHUNK, Send
 /// The wires. Cheap to clone; all clones are the same network.
 #[derive(Clone, Debug, Default)]
 pub struct MemoryNetwork {
-    state: Arc<Mutex<State>>,
+    state: Arc<Mutex<NetworkState>>,
 }
 
 // A panic leaves nothing half-done behind the locks: each critical section is a few assignments.
@@ -28,7 +28,7 @@ impl UnwindSafe for MemoryTransport {}
 impl RefUnwindSafe for MemoryTransport {}
 
 #[derive(Debug, Default)]
-struct State {
+struct NetworkState {
     nodes: BTreeMap<NodeId, mpsc::Sender<Inbound>>,
     receivers: BTreeMap<NodeId, Arc<dyn SnapshotReceiver>>,
     /// Pairs that cannot talk, the lower id first.
@@ -70,7 +70,7 @@ impl Outlet {
     }
 }
 
-impl State {
+impl NetworkState {
     fn is_whole(&self, from: NodeId, to: NodeId) -> bool {
         self.nodes.contains_key(&from) && self.nodes.contains_key(&to) && !self.cut.contains(&pair(from, to))
     }

@@ -13,7 +13,7 @@ use raft_core::{
 use crate::error::StorageError;
 use crate::metrics::StorageMetrics;
 use crate::outline::{self, Outline};
-use crate::storage::{Found, RecoveredLog, Remains, Storage, StorageReader};
+use crate::storage::{CollectedEntries, RecoveredLog, Remains, Storage, StorageReader};
 
 /// Logs and hard states in memory, twice: *live*, as the program sees them, and *durable*, as a crash would leave them.
 ///
@@ -350,7 +350,7 @@ impl StorageReader for MemoryReader {
         last: LogIndex,
         max_bytes: usize,
     ) -> Result<Entries, StorageError> {
-        let mut found = Found::new(group, first, last, max_bytes);
+        let mut found = CollectedEntries::new(group, first, last, max_bytes);
         let live = self.live.lock();
         let start = live.get(&group).map_or_default(|image| image.start.index);
         if first <= start {

@@ -173,7 +173,7 @@ pub trait StorageReader: Clone + Send + Sync + 'static {
 }
 
 /// The answer to [`StorageReader::entries`], while it is being collected.
-pub(crate) struct Found {
+pub(crate) struct CollectedEntries {
     pub(crate) entries: Entries,
     group: GroupId,
     first: LogIndex,
@@ -182,9 +182,9 @@ pub(crate) struct Found {
     free: usize,
 }
 
-impl Found {
+impl CollectedEntries {
     pub(crate) fn new(group: GroupId, first: LogIndex, last: LogIndex, max_bytes: usize) -> Self {
-        Found { entries: Entries::new(), group, first, last, free: max_bytes }
+        CollectedEntries { entries: Entries::new(), group, first, last, free: max_bytes }
     }
 
     /// Takes the wanted entries of the log's next segment while they fit, but at least one in all. Returns whether the

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::Driver;
-use super::lane::Lane;
+use super::lane::FollowerLane;
 use crate::flow::Need;
 use crate::types::{GroupId, Instant, NodeId};
 
@@ -60,7 +60,7 @@ pub struct Budgets {
     cached: usize,
     groups: usize,
     /// For the followers that some group has a part in.
-    lanes: BTreeMap<NodeId, Lane>,
+    lanes: BTreeMap<NodeId, FollowerLane>,
 }
 
 /// What the budgets know of one group. Its driver keeps it, where it is at hand in each turn.
@@ -126,7 +126,7 @@ impl Budgets {
     /// When to ask for the [`next_permit`](Self::next_permit) at the latest; [`Instant::NEVER`] if none waits for the
     /// time. Ask again after every other call.
     pub fn deadline(&self) -> Instant {
-        self.lanes.values().map(Lane::ready_at).min().unwrap_or(Instant::NEVER)
+        self.lanes.values().map(FollowerLane::ready_at).min().unwrap_or(Instant::NEVER)
     }
 
     /// Forgets a group that ends. Its driver must not be looked at again.
@@ -156,7 +156,11 @@ impl Budgets {
             (count, cached, claims) = (count + 1, cached + account.cached, claims + own);
         }
         assert_eq!((self.groups, self.cached), (count, cached), "groups and their memory");
-        assert_eq!(self.lanes.values().map(Lane::check).sum::<usize>(), claims, "a claim is nobody's: {self:?}");
+        assert_eq!(
+            self.lanes.values().map(FollowerLane::check).sum::<usize>(),
+            claims,
+            "a claim is nobody's: {self:?}"
+        );
     }
 
     #[cold]

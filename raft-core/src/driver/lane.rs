@@ -18,7 +18,7 @@ type Rank = (Urgency, usize, GroupId);
 
 /// Invariants: `queue` has the rank of each claim that wants a permit and has none; `total` is the sum of the claims.
 #[derive(Debug, Default)]
-pub(super) struct Lane {
+pub(super) struct FollowerLane {
     claims: BTreeMap<GroupId, Claim>,
     queue: BTreeSet<Rank>,
     total: Total,
@@ -48,7 +48,7 @@ struct Claim {
     /// The permit that it has not used yet.
     grant: Option<Grant>,
     /// Appends that had a permit, and are not acknowledged.
-    sent: Vec<Sent>,
+    sent: Vec<SentAppend>,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -59,7 +59,7 @@ struct Grant {
 }
 
 #[derive(Clone, Copy, Debug)]
-struct Sent {
+struct SentAppend {
     last: LogIndex,
     bytes: usize,
     at: Instant,
@@ -86,7 +86,7 @@ impl Claim {
     }
 }
 
-impl Lane {
+impl FollowerLane {
     pub(super) fn is_empty(&self) -> bool {
         self.claims.is_empty()
     }
@@ -169,7 +169,7 @@ impl Lane {
         let Some(claim) = self.claims.get(&group) else { return false };
         let is_granted = matches!(need.permit, PermitState::Granted(_));
         assert_eq!(claim.grant.is_some(), is_granted, "a permit that only one side knows: {claim:?} {need:?}");
-        let is_in_flight = |sent: &Sent| need.match_index < sent.last && sent.last < need.next_index;
+        let is_in_flight = |sent: &SentAppend| need.match_index < sent.last && sent.last < need.next_index;
         assert!(claim.sent.iter().all(is_in_flight), "the window is taken in vain: {claim:?} {need:?}");
         assert!(is_granted || need.wants.is_none() || claim.rank(group).is_some(), "not queued: {claim:?} {need:?}");
         true
@@ -190,7 +190,7 @@ impl Lane {
         let bytes = match claim.need.permit {
             PermitState::Granted(_) => return,
             PermitState::Used { last, bytes } => {
-                claim.sent.push(Sent { last, bytes, at: now });
+                claim.sent.push(SentAppend { last, bytes, at: now });
                 bytes
             }
             PermitState::None => 0,

@@ -76,7 +76,7 @@ use batching::Batching;
 use budgets::Account;
 pub use budgets::{Budgets, Permit};
 pub use ports::{Job, Ports, RequestError, Settled, Waiting, settle};
-use reads::{Asked, Confirmed};
+use reads::{Confirmed, ReadBatch};
 
 /// Most bytes of commands that are proposed to the core as one batch (and so become one record on disk).
 const MAX_BATCH_BYTES: usize = 4 << 20;
@@ -112,7 +112,7 @@ pub struct Driver<P, R> {
     /// core has yet to confirm (`unconfirmed`), and those whose index has yet to be applied (`unapplied`).
     reads: Vec<R>,
     lease_reads: Vec<R>,
-    unconfirmed: BTreeMap<ReadId, Asked<R>>,
+    unconfirmed: BTreeMap<ReadId, ReadBatch<R>>,
     unapplied: VecDeque<Confirmed<R>>,
     /// Invariant: the number of readers in these three stages and in `failed_reads`.
     waiting_reads: usize,

@@ -4,7 +4,7 @@ use super::{Driver, Job, Ports, RequestError};
 use crate::types::{Instant, LogIndex, NodeId, Output, ReadError, ReadOutcome};
 
 /// Reads that share one request to the core, and when that was made.
-pub(super) struct Asked<R> {
+pub(super) struct ReadBatch<R> {
     at: Instant,
     pub(super) readers: Vec<R>,
 }
@@ -89,7 +89,7 @@ impl<P, R> Driver<P, R> {
             }
             match if by_lease { self.core.read_by_lease(now) } else { self.core.read_index(now) } {
                 Ok(id) => {
-                    self.unconfirmed.insert(id, Asked { at: now, readers: reads });
+                    self.unconfirmed.insert(id, ReadBatch { at: now, readers: reads });
                 }
                 Err(ReadError::NotLeader { hint }) => self.fail_reads(reads, hint),
             }
@@ -149,12 +149,12 @@ impl<P, R> Driver<P, R> {
         for outcome in output.reads.drain(..) {
             match outcome {
                 ReadOutcome::Ready { id, index } => {
-                    if let Some(Asked { readers, .. }) = self.unconfirmed.remove(&id) {
+                    if let Some(ReadBatch { readers, .. }) = self.unconfirmed.remove(&id) {
                         self.unapplied.push_back(Confirmed { index, since: now, readers });
                     }
                 }
                 ReadOutcome::Lost { id } => {
-                    if let Some(Asked { readers, .. }) = self.unconfirmed.remove(&id) {
+                    if let Some(ReadBatch { readers, .. }) = self.unconfirmed.remove(&id) {
                         self.fail_reads(readers, self.core.leader());
                     }
                 }

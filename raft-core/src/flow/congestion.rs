@@ -56,7 +56,7 @@ const SMALL_WINDOW: usize = 1 << 20;
 /// The limits of a catch-up rate, in bytes a second. If `least` is the higher one, it holds.
 #[derive(Clone, Copy, Debug)]
 #[cfg_attr(feature = "sim", derive(Hash))]
-pub(crate) struct Limits {
+pub(crate) struct RateLimits {
     pub(crate) least: u64,
     pub(crate) most: u64,
 }
@@ -67,7 +67,7 @@ pub(crate) struct Limits {
 #[derive(Clone, Debug)]
 #[cfg_attr(feature = "sim", derive(Hash))]
 pub(crate) struct Congestion {
-    limits: Limits,
+    limits: RateLimits,
     /// Bytes a second, before the lower limit: see [`rate`](Self::rate).
     rate: u64,
     /// Nothing may be sent until all appends are acknowledged.
@@ -113,7 +113,7 @@ fn percent(of: u64, percent: u64) -> u64 {
 
 impl Congestion {
     /// It begins by draining the link: what was sent before the throttle began may have filled it.
-    pub(crate) fn new(limits: Limits) -> Self {
+    pub(crate) fn new(limits: RateLimits) -> Self {
         Congestion {
             limits,
             rate: limits.most.min(FIRST),
@@ -148,7 +148,7 @@ impl Congestion {
     }
 
     /// Notes that an append was sent, and the limits from now on. `alone`: no other append is in flight.
-    pub(crate) fn sent(&mut self, alone: bool, limits: Limits) {
+    pub(crate) fn sent(&mut self, alone: bool, limits: RateLimits) {
         if limits.most > self.limits.most {
             // From a low limit, the rate would take minutes to rise.
             *self = Congestion::new(limits);

@@ -8,7 +8,7 @@
 
 use std::time::Duration;
 
-use super::congestion::{Congestion, Limits};
+use super::congestion::{Congestion, RateLimits};
 use crate::types::{Instant, LogIndex};
 
 /// Lowest catch-up rate, as a multiple of the rate at which new entries are committed. A slower follower might never
@@ -157,14 +157,14 @@ impl Throttle {
         self.active.iter().for_each(|active| active.congestion.check());
     }
 
-    fn limits(&self, sender: Sender) -> Limits {
+    fn limits(&self, sender: Sender) -> RateLimits {
         let most = self.limit.map_or(sender.rate, |limit| limit.bytes_per_second.max(SLOWEST).min(sender.rate));
-        Limits { least: sender.commit_rate.saturating_mul(OUTGROWS).max(most.min(SLOWEST)), most }
+        RateLimits { least: sender.commit_rate.saturating_mul(OUTGROWS).max(most.min(SLOWEST)), most }
     }
 
     /// Bytes a second for this sender, while the throttle is active. Not zero.
     fn rate(&self, sender: Sender) -> Option<u64> {
-        let Limits { least, most } = self.limits(sender);
+        let RateLimits { least, most } = self.limits(sender);
         Some(self.active.as_ref()?.congestion.rate().min(most).max(least).max(1))
     }
 }

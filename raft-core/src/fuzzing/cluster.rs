@@ -55,7 +55,7 @@ pub fn cluster(data: &[u8]) -> Reached {
     let mut choices = Choices::new(data);
     // Only some runs have a finale, because it takes longer than all that comes before it.
     let ends_well = choices.chance(1, 8);
-    let mut world = World::new(&mut choices);
+    let mut world = FuzzedCluster::new(&mut choices);
     let mut outcome = world.run(&mut choices);
     let reached = world.reached();
     if ends_well {
@@ -69,7 +69,7 @@ pub fn cluster(data: &[u8]) -> Reached {
 
 /// One server. Each has a clock of its own: what is checked does not depend on how the clocks compare.
 #[derive(Debug)]
-struct Server {
+struct FuzzedServer {
     raft: Option<Raft>,
     disk: Disk,
     now: Instant,
@@ -88,26 +88,26 @@ struct Server {
 
 /// A snapshot on its way.
 #[derive(Clone, Debug)]
-struct Transfer {
+struct SnapshotInFlight {
     from: usize,
     wanted: SendSnapshot,
     meta: SnapshotMeta,
 }
 
 #[derive(Debug)]
-struct World {
+struct FuzzedCluster {
     config: Config,
     founders: Membership,
-    servers: Vec<Server>,
+    servers: Vec<FuzzedServer>,
     network: Vec<Envelope>,
-    transfers: Vec<Transfer>,
+    transfers: Vec<SnapshotInFlight>,
     checker: Checker,
     /// Highest index that any server has known as committed.
     committed: LogIndex,
     reached: Reached,
 }
 
-impl World {
+impl FuzzedCluster {
     fn new(choices: &mut Choices<'_>) -> Self {
         let count = choices.one_of([3, 1, 2, 3, 4, 5]);
         let (small, large) = (choices.between(1, 120) as usize, 1 << 20);
@@ -136,7 +136,7 @@ impl World {
             3 => count.max(2) - 1,
             _ => count,
         };
-        let server = |_| Server {
+        let server = |_| FuzzedServer {
             raft: None,
             disk: Disk::empty(),
             now: Instant::default(),
@@ -148,7 +148,7 @@ impl World {
             snapshots: 0,
             holding: false,
         };
-        World {
+        FuzzedCluster {
             config,
             // Now and then, the last server or all but the first are no founders, and join later.
             founders: Membership::of_voters((1..=founders).map(NodeId)),
@@ -259,7 +259,7 @@ impl World {
     /// Ends the transfer of a snapshot, which arrives or not. If the sender has not `heard` of it yet, the snapshot may
     /// arrive again, or the sender may hear later that the transfer failed.
     fn end_transfer(&mut self, n: usize, arrives: bool, heard: bool) -> Result<(), Violation> {
-        let Some(Transfer { from, wanted, meta }) = self.transfers.get(n).cloned() else { return Ok(()) };
+        let Some(SnapshotInFlight { from, wanted, meta }) = self.transfers.get(n).cloned() else { return Ok(()) };
         let SendSnapshot { to, term, epoch, .. } = wanted;
         if heard {
             self.transfers.remove(n);
@@ -352,12 +352,13 @@ impl World {
         for wanted in wanted {
             let saved = self.servers[from].disk.saved().filter(|saved| saved.meta.last.index >= wanted.at_least);
             let Some(saved) = saved else { return Err(format!("{:?} has no snapshot: {wanted:?}", id_of(from))) };
-            let open =
-                |other: &Transfer| (other.from, other.wanted.to, other.wanted.term) == (from, wanted.to, wanted.term);
+            let open = |other: &SnapshotInFlight| {
+                (other.from, other.wanted.to, other.wanted.term) == (from, wanted.to, wanted.term)
+            };
             if self.transfers.iter().any(open) {
                 return Err(format!("{:?} asks twice: {wanted:?}", id_of(from)));
             }
-            self.transfers.push(Transfer { from, wanted, meta: saved.meta.clone() });
+            self.transfers.push(SnapshotInFlight { from, wanted, meta: saved.meta.clone() });
         }
         Ok(())
     }

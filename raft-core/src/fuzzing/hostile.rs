@@ -26,7 +26,7 @@ pub(super) const ME: NodeId = NodeId(1);
 /// Feeds one server with what `data` describes. Returns whether it led at some time, or committed something.
 pub fn hostile(data: &[u8]) -> bool {
     let mut choices = Choices::new(data);
-    let mut server = Server::new(&mut choices);
+    let mut server = TargetServer::new(&mut choices);
     let mut good = false;
     while !choices.is_over() {
         server.act(&mut choices);
@@ -36,7 +36,7 @@ pub fn hostile(data: &[u8]) -> bool {
     good
 }
 
-pub(super) struct Server {
+pub(super) struct TargetServer {
     raft: Raft,
     disk: Disk,
     /// Checks what the server sends.
@@ -53,7 +53,7 @@ pub(super) struct Server {
     restoring: Option<Restore>,
 }
 
-impl Server {
+impl TargetServer {
     pub(super) fn new(choices: &mut Choices<'_>) -> Self {
         let members = choices.one_of([5, 1, 2, 3, 4, 10]);
         let mut config = Config {
@@ -79,7 +79,7 @@ impl Server {
         let recovered = Recovered::fresh(Membership::of_voters((1..=members).map(NodeId)));
         let raft = Raft::new(config.clone(), recovered, Instant(0)).expect("the settings are fine");
         let before = raft.status();
-        Server {
+        TargetServer {
             raft,
             disk: Disk::empty(),
             checker: Checker::default(),

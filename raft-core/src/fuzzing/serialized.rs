@@ -6,7 +6,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::Choices;
-use super::hostile::{ME, Server, entries, membership};
+use super::hostile::{ME, TargetServer, entries, membership};
 use crate::raft::Raft;
 use crate::types::{
     Config, Envelope, HardState, Input, Instant, LogIndex, Membership, Message, NodeId, Recovered, RecoveredLog,
@@ -19,7 +19,7 @@ use crate::types::{
 /// Returns whether a value was accepted.
 pub fn serialized(data: &[u8]) -> bool {
     let mut choices = Choices::new(data);
-    let mut server = Server::new(&mut choices);
+    let mut server = TargetServer::new(&mut choices);
     let mut log = RecoveredLog::default();
     let mut good = false;
     while !choices.is_over() {
@@ -60,7 +60,7 @@ where
     Some(read)
 }
 
-fn message(server: &mut Server, choices: &mut Choices<'_>) -> Option<()> {
+fn message(server: &mut TargetServer, choices: &mut Choices<'_>) -> Option<()> {
     let envelope: Envelope = read_near(&server.message(choices), choices)?;
     if let Message::AppendEntries(append) = &envelope.body {
         assert!(append.entries.first_index().is_none_or(|first| first == append.prev_log.index.next()), "{append:?}");
@@ -69,7 +69,7 @@ fn message(server: &mut Server, choices: &mut Choices<'_>) -> Option<()> {
     Some(())
 }
 
-fn snapshot(server: &mut Server, choices: &mut Choices<'_>) -> Option<()> {
+fn snapshot(server: &mut TargetServer, choices: &mut Choices<'_>) -> Option<()> {
     let meta = SnapshotMeta { last: server.log_id(choices), membership: membership(choices) };
     let term = Term(choices.number(meta.last.term.0));
     let received = read_near(&SnapshotReceived { from: NodeId(2), term, epoch: 1, meta, id: SnapshotId(0) }, choices)?;

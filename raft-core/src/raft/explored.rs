@@ -5,7 +5,7 @@ use rand::rngs::SmallRng;
 
 use crate::flow::{CommitRate, Lag};
 use crate::raft::Raft;
-use crate::state::{Followers, Leader, RoleState, Transfer, Yielded};
+use crate::state::{Followers, Leader, LeadershipTransfer, RoleState, Yielded};
 use crate::types::{Instant, LogId, LogIndex, NodeId};
 
 impl Raft {
@@ -55,7 +55,7 @@ impl Raft {
             reads.begun.clear();
             (reads.newest_at, reads.next_at, reads.all_asked_at) = (now, Instant::NEVER, Instant::NEVER);
             reads.waiting.iter_mut().for_each(|read| read.since = now);
-            if let Some(Transfer { to: _, until, told_at }) = transfer {
+            if let Some(LeadershipTransfer { to: _, until, told_at }) = transfer {
                 *until = now + self.config.election_timeout;
                 *told_at = told_at.map(|_| now);
             }

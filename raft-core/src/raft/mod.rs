@@ -24,7 +24,7 @@ use rand::{RngExt, SeedableRng};
 
 use crate::flow::Lag;
 use crate::log::{Durability, Log, Memberships};
-use crate::state::{Forwarded, Progress, Reader, Restoring, RoleState, Yielded};
+use crate::state::{Forwarded, Progress, ReadOrigin, Restoring, RoleState, Yielded};
 use crate::types::{
     Anomaly, Config, ConfigError, Entries, Envelope, Event, Fetch, FetchId, HardState, Input, Instant, LogId, LogIndex,
     Message, NodeId, Output, Pending, ReadId, ReadOutcome, Recovered, StepDownReason, Term, WakeReason, Write,
@@ -483,8 +483,8 @@ impl Raft {
             let readers = leader.reads.waiting.iter().map(|read| read.reader).chain(leader.reads.arrived);
             // Followers notice by themselves, and ask the next leader.
             self.out.reads.extend(readers.filter_map(|reader| match reader {
-                Reader::Own(id) => Some(ReadOutcome::Lost { id }),
-                Reader::Follower(..) => None,
+                ReadOrigin::Own(id) => Some(ReadOutcome::Lost { id }),
+                ReadOrigin::Follower(..) => None,
             }));
             self.out.events.push(Event::SteppedDown { term: self.hard_state.current_term, reason });
         }

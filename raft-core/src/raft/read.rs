@@ -6,7 +6,7 @@ use std::cmp::Reverse;
 use std::time::Duration;
 
 use crate::raft::Raft;
-use crate::state::{Asked, Covered, Forwarded, Progress, Reader, Reads, RoleState};
+use crate::state::{Covered, Forwarded, ForwardedRead, Progress, ReadOrigin, Reads, RoleState};
 use crate::types::{
     Anomaly, Instant, LogIndex, Message, NodeId, ReadError, ReadId, ReadIndex, ReadIndexReply, ReadOutcome, WakeReason,
 };
@@ -63,7 +63,7 @@ impl Raft {
         self.rouse(WakeReason::Request);
         let id = self.next_read_id();
         match &mut self.role {
-            RoleState::Leader(leader) => leader.reads.arrived.push(Reader::Own(id)),
+            RoleState::Leader(leader) => leader.reads.arrived.push(ReadOrigin::Own(id)),
             _ if self.leader.is_some() => self.forward_read(id),
             _ => return Err(ReadError::NotLeader { hint: None }),
         }
@@ -94,7 +94,7 @@ impl Raft {
     /// A leader that has lost its majority for good, and goes on leading, would otherwise keep all of its reads.
     pub(crate) fn forget_read(&mut self, id: ReadId) {
         let RoleState::Leader(leader) = &mut self.role else { return };
-        let (reads, oldest) = (&mut leader.reads, Reader::Own(id));
+        let (reads, oldest) = (&mut leader.reads, ReadOrigin::Own(id));
         if let Some(at) = reads.waiting.iter().position(|read| read.reader == oldest) {
             // The requests before it are from followers, which repeat them as long as somebody waits.
             reads.waiting.drain(..=at);
@@ -203,7 +203,7 @@ impl Raft {
         let RoleState::Leader(leader) = &mut self.role else { return };
         let (waiting, is_old) = (&mut leader.reads.waiting, |read: &Covered| now.since(read.since) > patience);
         if waiting.front().is_some_and(is_old) {
-            waiting.retain(|read| !is_old(read) || matches!(read.reader, Reader::Own(_)));
+            waiting.retain(|read| !is_old(read) || matches!(read.reader, ReadOrigin::Own(_)));
         }
     }
 
@@ -281,15 +281,15 @@ impl Raft {
         reads.all_asked_at = if reads.waiting.is_empty() { Instant::NEVER } else { soon };
         for Covered { reader, index, .. } in free {
             match reader {
-                Reader::Own(id) => self.out.reads.push(ReadOutcome::Ready { id, index }),
-                Reader::Follower(to, id) => self.send(to, Message::ReadIndexReply(ReadIndexReply { id, index })),
+                ReadOrigin::Own(id) => self.out.reads.push(ReadOutcome::Ready { id, index }),
+                ReadOrigin::Follower(to, id) => self.send(to, Message::ReadIndexReply(ReadIndexReply { id, index })),
             }
         }
     }
 
     /// Takes in a read at a server that does not lead.
     pub(super) fn forward_read(&mut self, read: ReadId) {
-        self.forwarded.waiting.push_back(Asked { read, since: self.now, request: None });
+        self.forwarded.waiting.push_back(ForwardedRead { read, since: self.now, request: None });
     }
 
     /// Sends the leader a read request: at once if there are reads that no request covers yet, or again if the leader
@@ -351,8 +351,8 @@ impl Raft {
         }
         let RoleState::Leader(leader) = &mut self.role else { return };
         let arrived = &mut leader.reads.arrived;
-        let reader = Reader::Follower(from, request.id);
-        match arrived.iter_mut().find(|other| matches!(other, Reader::Follower(id, _) if *id == from)) {
+        let reader = ReadOrigin::Follower(from, request.id);
+        match arrived.iter_mut().find(|other| matches!(other, ReadOrigin::Follower(id, _) if *id == from)) {
             Some(other) => *other = reader,
             None => arrived.push(reader),
         }
@@ -383,7 +383,7 @@ impl Raft {
             self.follow_commit(from, reply.index);
         }
         let forwarded = &mut self.forwarded;
-        let covered = |asked: &mut Asked| asked.request.is_some_and(|id| id <= reply.id);
+        let covered = |asked: &mut ForwardedRead| asked.request.is_some_and(|id| id <= reply.id);
         while let Some(asked) = forwarded.waiting.pop_front_if(covered) {
             self.out.reads.push(ReadOutcome::Ready { id: asked.read, index: reply.index });
         }

@@ -6,7 +6,7 @@ use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
 
 use crate::raft::Raft;
-use crate::state::{Progress, RoleState, Transfer};
+use crate::state::{LeadershipTransfer, Progress, RoleState};
 use crate::types::{Event, Instant, Message, NodeId, TimeoutNow, TransferError, WakeReason};
 
 /// Shortest leadership, in election timeouts, before a leader hands over by itself. With [`YIELD_AGAIN_AFTER`], this
@@ -109,7 +109,7 @@ impl Raft {
     fn begin_transfer(&mut self, to: NodeId) {
         let until = self.now + self.config.election_timeout;
         if let RoleState::Leader(leader) = &mut self.role {
-            leader.transfer = Some(Transfer { to, until, told_at: None });
+            leader.transfer = Some(LeadershipTransfer { to, until, told_at: None });
             self.out.events.push(Event::TransferBegun { term: self.hard_state.current_term, to });
             // A removed leader begins at the end of an output, so another output must follow.
             self.stirred = true;
@@ -125,16 +125,16 @@ impl Raft {
     ///   last heartbeat interval: its request for votes may be in flight.
     pub(super) fn check_transfer(&mut self) {
         let RoleState::Leader(leader) = &mut self.role else { return };
-        let stands = |transfer: &Transfer| {
+        let stands = |transfer: &LeadershipTransfer| {
             transfer.told_at.is_some_and(|at| self.now.since(at) < self.config.heartbeat_interval)
         };
-        let over = |transfer: &Transfer| {
+        let over = |transfer: &LeadershipTransfer| {
             let is_lost = |next: &Progress| next.needs_snapshot() || next.contact.is_cut_off && !stands(transfer);
             self.now >= transfer.until
                 || !self.memberships.current().is_voter(transfer.to)
                 || leader.progress.get(transfer.to).is_none_or(is_lost)
         };
-        if let Some(Transfer { to, .. }) = leader.transfer.filter(over) {
+        if let Some(LeadershipTransfer { to, .. }) = leader.transfer.filter(over) {
             leader.transfer = None;
             self.out.events.push(Event::TransferFailed { term: self.hard_state.current_term, to });
         }

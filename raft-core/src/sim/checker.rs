@@ -27,7 +27,7 @@ pub struct Checker {
     /// What was committed at each index, from 1 on, and in which term that was first known.
     committed: Vec<(LogId, Term)>,
     /// What was last seen of each server.
-    views: BTreeMap<NodeId, View>,
+    views: BTreeMap<NodeId, ObservedServer>,
     /// The latest term in which each server acknowledged entries, and up to where. A crash does not take that back.
     acknowledged: BTreeMap<NodeId, (Term, LogIndex)>,
     /// The latest vote that each server has sent, or asked for.
@@ -39,7 +39,7 @@ pub struct Checker {
     /// Ids of such servers that were replaced since, and of servers that have deleted their logs. Their last answers may
     /// still reach a leader.
     reverted_before: BTreeSet<NodeId>,
-    searches: BTreeMap<NodeId, Search>,
+    searches: BTreeMap<NodeId, ConflictSearch>,
     members: Members,
     most_round_trips: u64,
 }
@@ -49,7 +49,7 @@ pub struct Checker {
 /// A rejection does not count as a round trip if its append was sent before the previous rejection came back, or if the
 /// append had only overtaken another one that it follows on. Nor does the refusal of an append of an older term.
 #[derive(Debug, Default)]
-struct Search {
+struct ConflictSearch {
     term: Term,
     /// Sequence number of the latest append.
     sent: u64,
@@ -64,7 +64,7 @@ struct Search {
 
 /// What was seen of a server. When it stops, all but `hard_state` and `saved` is reset.
 #[derive(Clone, Debug, Default)]
-struct View {
+struct ObservedServer {
     hard_state: HardState,
     alive: bool,
     leads: bool,
@@ -326,7 +326,7 @@ impl Checker {
     /// A server has stopped; its disk keeps what was durable.
     pub fn stopped(&mut self, id: NodeId) {
         let view = self.views.entry(id).or_default();
-        *view = View { hard_state: view.hard_state, saved: view.saved, ..View::default() };
+        *view = ObservedServer { hard_state: view.hard_state, saved: view.saved, ..ObservedServer::default() };
         self.members.restarted(id);
     }
 
@@ -335,7 +335,7 @@ impl Checker {
         let Message::AppendEntries(append) = &envelope.body else { return };
         let search = self.searches.entry(envelope.to).or_default();
         if search.term < envelope.term {
-            *search = Search { term: envelope.term, ..Search::default() };
+            *search = ConflictSearch { term: envelope.term, ..ConflictSearch::default() };
         }
         if search.term == envelope.term {
             search.sent = append.seq;

@@ -22,7 +22,7 @@ use crate::types::{
 
 /// Something that will happen.
 #[derive(Debug)]
-pub enum Event {
+pub enum ClusterEvent {
     /// A script continues.
     Task(TaskId),
     /// A server's wake-up timer fires.
@@ -92,7 +92,7 @@ pub type Tracer = Box<dyn FnMut(fmt::Arguments<'_>)>;
 pub struct Cluster {
     options: Options,
     membership: Membership,
-    schedule: Schedule<Event>,
+    schedule: Schedule<ClusterEvent>,
     nodes: Vec<Node>,
     network: Network,
     checker: Checker,
@@ -196,12 +196,12 @@ impl Cluster {
     }
 
     /// Schedules an event.
-    pub fn schedule_at(&mut self, at: Instant, event: Event) {
+    pub fn schedule_at(&mut self, at: Instant, event: ClusterEvent) {
         self.schedule.at(at, event);
     }
 
     /// Moves on to the next event.
-    pub(crate) fn next_event(&mut self) -> Option<Event> {
+    pub(crate) fn next_event(&mut self) -> Option<ClusterEvent> {
         self.schedule.pop()
     }
 
@@ -246,16 +246,16 @@ impl Cluster {
         let proposed = driver.start(now, command.to_vec().into(), ())?;
         trace!(self, "n{} accepts a command of {} bytes: {proposed:?}", i + 1, command.len());
         if let Some(life) = self.nodes[i].ask_for_pump() {
-            self.schedule.at(now, Event::Pump { server: i, life });
+            self.schedule.at(now, ClusterEvent::Pump { server: i, life });
         }
         Ok(proposed)
     }
 
     /// Carries an event out.
-    pub(crate) fn handle(&mut self, event: Event) {
+    pub(crate) fn handle(&mut self, event: ClusterEvent) {
         match event {
-            Event::Task(_) => {}
-            Event::Wake { server, life } => {
+            ClusterEvent::Task(_) => {}
+            ClusterEvent::Wake { server, life } => {
                 if self.nodes[server].is_due(life, self.schedule.now()) {
                     trace!(self, "n{} wakes", server + 1);
                     self.step(server, Input::Wake, None);
@@ -263,14 +263,14 @@ impl Cluster {
                     self.set_alarm(server);
                 }
             }
-            Event::Pump { server, life } => {
+            ClusterEvent::Pump { server, life } => {
                 if self.nodes[server].life() == Some(life) {
                     self.pump(server, None);
                 }
             }
-            Event::Request(call, envelope) => self.request_arrives(call, envelope),
-            Event::Reply(call, envelope) => self.reply_arrives(call, envelope),
-            Event::Failed(call) => {
+            ClusterEvent::Request(call, envelope) => self.request_arrives(call, envelope),
+            ClusterEvent::Reply(call, envelope) => self.reply_arrives(call, envelope),
+            ClusterEvent::Failed(call) => {
                 // Only the newest call from one server to another reports its failure. Otherwise, each of several calls
                 // that fail together would be answered by new calls, which fail as well, and their number would grow.
                 let is_newest = self.newest_call.get(&(call.from, call.to)) == Some(&call.number);
@@ -278,13 +278,13 @@ impl Cluster {
                     self.step(call.from, Input::LinkReset(id_of(call.to)), None);
                 }
             }
-            Event::Snapshot(call, received, state) => self.snapshot_arrives(call, *received, state),
-            Event::SnapshotSent(call, epoch, last) => {
+            ClusterEvent::Snapshot(call, received, state) => self.snapshot_arrives(call, *received, state),
+            ClusterEvent::SnapshotSent(call, epoch, last) => {
                 if self.nodes[call.from].life() == Some(call.from_life) {
                     self.step(call.from, Input::SnapshotSent { to: id_of(call.to), epoch, last }, None);
                 }
             }
-            Event::Written { server, life, seq } => {
+            ClusterEvent::Written { server, life, seq } => {
                 if self.nodes[server].life() == Some(life) {
                     match self.nodes[server].disk_mut().complete(seq) {
                         Ok(true) => self.step(server, Input::Persisted(seq), None),
@@ -293,7 +293,7 @@ impl Cluster {
                     }
                 }
             }
-            Event::Read { server, life, fetch } => {
+            ClusterEvent::Read { server, life, fetch } => {
                 if self.nodes[server].life() == Some(life) {
                     let entries = self.nodes[server].disk().read(&fetch);
                     self.step(server, Input::Fetched { id: fetch.id, entries }, None);
@@ -377,7 +377,7 @@ impl Cluster {
             }
             for fetch in outbox.fetches {
                 if let Some(life) = self.nodes[i].life() {
-                    self.schedule.after(Duration::from_micros(200), Event::Read { server: i, life, fetch });
+                    self.schedule.after(Duration::from_micros(200), ClusterEvent::Read { server: i, life, fetch });
                 }
             }
             if let Some(driver) = self.nodes[i].driver_mut() {
@@ -446,16 +446,18 @@ impl Cluster {
                 // The receiver assigns the id.
                 let id = SnapshotId(0);
                 let received = SnapshotReceived { from: id_of(i), term, epoch, meta: saved.meta, id };
-                self.schedule.after(delay, Event::Snapshot(call, Box::new(received), saved.data));
+                self.schedule.after(delay, ClusterEvent::Snapshot(call, Box::new(received), saved.data));
             }
-            Fate::Lost(delay) => self.schedule.after(delay.min(PATIENCE), Event::SnapshotSent(call, epoch, None)),
+            Fate::Lost(delay) => {
+                self.schedule.after(delay.min(PATIENCE), ClusterEvent::SnapshotSent(call, epoch, None))
+            }
         }
     }
 
     fn snapshot_arrives(&mut self, call: Call, mut received: SnapshotReceived, state: Bytes) {
         let (epoch, last) = (received.epoch, received.meta.last);
         if self.nodes[call.to].life() != Some(call.to_life) {
-            return self.schedule.after(Duration::ZERO, Event::SnapshotSent(call, epoch, None));
+            return self.schedule.after(Duration::ZERO, ClusterEvent::SnapshotSent(call, epoch, None));
         }
         self.network.dispatched();
         trace!(self, "n{} <- n{}  t{} snapshot up to {last}", call.to + 1, call.from + 1, received.term);
@@ -465,7 +467,7 @@ impl Cluster {
             Fate::Arrives(delay) => (delay, Some(last)),
             Fate::Lost(delay) => (delay, None),
         };
-        self.schedule.after(delay, Event::SnapshotSent(call, epoch, last));
+        self.schedule.after(delay, ClusterEvent::SnapshotSent(call, epoch, last));
     }
 
     /// Hands a write to the disk. Returns its number if it is durable at once.
@@ -484,7 +486,7 @@ impl Cluster {
                 Some(seq)
             }
             Ok(at) => {
-                self.schedule.at(at, Event::Written { server: i, life, seq });
+                self.schedule.at(at, ClusterEvent::Written { server: i, life, seq });
                 None
             }
             Err(error) => {
@@ -504,7 +506,7 @@ impl Cluster {
             let handled = call.take_if(|call| call.from == to);
             if let Some(call) = handled.or_else(|| self.take_open(i, to, kind)) {
                 match self.network.reply(&call) {
-                    Fate::Arrives(delay) => self.schedule.after(delay, Event::Reply(call, envelope)),
+                    Fate::Arrives(delay) => self.schedule.after(delay, ClusterEvent::Reply(call, envelope)),
                     Fate::Lost(delay) => self.call_fails(call, delay),
                 }
                 return;
@@ -521,7 +523,7 @@ impl Cluster {
         let fate = self.network.request(i, to, to_life.is_some(), bytes);
         self.checker.posted(&envelope, matches!(fate, Fate::Arrives(_)));
         match fate {
-            Fate::Arrives(delay) => self.schedule.after(delay, Event::Request(call, envelope)),
+            Fate::Arrives(delay) => self.schedule.after(delay, ClusterEvent::Request(call, envelope)),
             Fate::Lost(delay) => {
                 trace!(self, "n{} -> n{}  lost: t{} {:?}", i + 1, to + 1, envelope.term, envelope.body);
                 self.call_fails(call, delay);
@@ -531,7 +533,7 @@ impl Cluster {
 
     fn call_fails(&mut self, call: Call, delay: Duration) {
         if self.options.tell_failures {
-            self.schedule.after(delay, Event::Failed(call));
+            self.schedule.after(delay, ClusterEvent::Failed(call));
         }
     }
 
@@ -558,7 +560,7 @@ impl Cluster {
 
     fn set_alarm(&mut self, i: usize) {
         if let Some((at, life)) = self.nodes[i].next_alarm() {
-            self.schedule.at(at, Event::Wake { server: i, life });
+            self.schedule.at(at, ClusterEvent::Wake { server: i, life });
         }
     }
 

@@ -133,7 +133,7 @@ pub fn check(history: &[Operation], budget: u64) -> Verdict {
         return check_model::<Register>(&history, budget);
     }
     let history = settle(history);
-    let mut search = Search::<Register>::new(&history);
+    let mut search = OrderSearch::<Register>::new(&history);
     search.queue_up();
     search.run(budget)
 }
@@ -143,7 +143,7 @@ pub fn check_model<M: Model>(history: &[Timed<M::Action>], budget: u64) -> Verdi
 where
     M::Action: Clone,
 {
-    Search::<M>::new(history).run(budget)
+    OrderSearch::<M>::new(history).run(budget)
 }
 
 /// Settles the operations in doubt, given that every number is written only once: those whose number was seen get an
@@ -185,11 +185,11 @@ fn settle(mut history: Vec<Operation>) -> Vec<Operation> {
 
 /// A state of the search: the set of placed operations, as a bitmap, and the state of the object after them. If the
 /// last one is an operation in doubt that the next one must need, also the state before it.
-type Situation<S> = (Vec<u64>, S, Option<S>);
+type SearchState<S> = (Vec<u64>, S, Option<S>);
 
 /// The search: a linked list of calls and returns in the order of time. An operation is taken out when it gets its
 /// place in the order, and put back when that leads nowhere.
-struct Search<'a, M: Model> {
+struct OrderSearch<'a, M: Model> {
     history: &'a [Timed<M::Action>],
     /// Position 0 is the head; operation i is called at 2i + 1 and returns at 2i + 2. The list ends with position 0 again.
     next: Vec<usize>,
@@ -199,7 +199,7 @@ struct Search<'a, M: Model> {
     /// The placed operations in order, each with the state before it.
     trail: Vec<(usize, M::State)>,
     /// The states of the search that were tried already.
-    tried: BTreeSet<Situation<M::State>>,
+    tried: BTreeSet<SearchState<M::State>>,
     /// Number of operations with an answer that have no place yet.
     missing: usize,
     /// Operations in doubt that are interchangeable, in the order of their calls: deletes, and writes that nobody saw.
@@ -209,7 +209,7 @@ struct Search<'a, M: Model> {
     queues: [Vec<usize>; 2],
 }
 
-impl<'a, M: Model> Search<'a, M>
+impl<'a, M: Model> OrderSearch<'a, M>
 where
     M::Action: Clone,
 {
@@ -230,7 +230,7 @@ where
             last = position;
         }
         prev[0] = last;
-        Search {
+        OrderSearch {
             missing: history.iter().filter(|op| op.returned.is_some()).count(),
             placed: vec![0; count.div_ceil(64)],
             history,
@@ -332,7 +332,7 @@ where
     }
 }
 
-impl Search<'_, Register> {
+impl OrderSearch<'_, Register> {
     /// Fills the queues: after [`settle`], every operation in doubt is a delete or a write that nobody saw.
     fn queue_up(&mut self) {
         let mut doubts: Vec<usize> =

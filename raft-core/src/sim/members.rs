@@ -17,7 +17,7 @@ pub(super) struct Members {
     committed: Arc<Membership>,
     committed_at: LogIndex,
     /// The membership that each server uses, according to its disk and to its status.
-    views: BTreeMap<NodeId, View>,
+    views: BTreeMap<NodeId, MembershipView>,
     /// Memberships that any server has ever written after `committed_at`: each may still be committed.
     proposed: BTreeMap<LogId, Arc<Membership>>,
     /// The identity of the server that has each id now; 0 if there is none here.
@@ -32,7 +32,7 @@ pub(super) struct Members {
 }
 
 #[derive(Debug, Default)]
-struct View {
+struct MembershipView {
     /// Index of the newest membership in its log; `None` if there is none.
     written: Option<LogIndex>,
     said: Option<(LogIndex, Arc<Membership>)>,
@@ -117,8 +117,10 @@ impl Members {
             self.founders = status.membership.clone();
             self.committed = status.membership.clone();
         }
-        let view =
-            self.views.entry(status.id).or_insert_with(|| View { written: newest(disk.live()), ..View::default() });
+        let view = self
+            .views
+            .entry(status.id)
+            .or_insert_with(|| MembershipView { written: newest(disk.live()), ..MembershipView::default() });
         view.is_returning = disk.live().last() < disk.former_last;
         let right = match view.written {
             Some(index) => status.membership_index == index,

@@ -110,7 +110,7 @@ impl Node {
     }
 
     /// Notes that the driver has work to hand out. Returns the present life if the caller must schedule an
-    /// [`Event::Pump`](super::cluster::Event::Pump), or `None` if that was done already.
+    /// [`ClusterEvent::Pump`](super::cluster::ClusterEvent::Pump), or `None` if that was done already.
     pub(crate) fn ask_for_pump(&mut self) -> Option<u64> {
         let first = !self.pump_asked;
         self.pump_asked = true;

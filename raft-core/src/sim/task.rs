@@ -11,7 +11,7 @@ use std::rc::Rc;
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
-use super::cluster::{Cluster, Event};
+use super::cluster::{Cluster, ClusterEvent};
 use crate::types::Instant;
 
 /// Number of a task.
@@ -65,7 +65,7 @@ impl Sim {
                 return Poll::Ready(());
             }
             if !set {
-                self.with(|cluster| cluster.schedule_at(until, Event::Task(self.0.current.get())));
+                self.with(|cluster| cluster.schedule_at(until, ClusterEvent::Task(self.0.current.get())));
                 set = true;
             }
             Poll::Pending
@@ -86,11 +86,11 @@ impl Sim {
                 let mut state = shared.borrow_mut();
                 state.value = Some(value);
                 if let Some(waiter) = state.waiter.take() {
-                    sim.with(|cluster| cluster.schedule_at(cluster.now(), Event::Task(waiter)));
+                    sim.with(|cluster| cluster.schedule_at(cluster.now(), ClusterEvent::Task(waiter)));
                 }
             }),
         ));
-        self.with(|cluster| cluster.schedule_at(cluster.now(), Event::Task(task)));
+        self.with(|cluster| cluster.schedule_at(cluster.now(), ClusterEvent::Task(task)));
         Joining { sim: self.clone(), state }
     }
 
@@ -113,7 +113,7 @@ impl Sim {
             tasks.extend(self.0.nursery.borrow_mut().drain(..));
             let event = self.with(Cluster::next_event).ok_or("the simulation ran dry")?;
             match event {
-                Event::Task(task) => self.poll(&mut tasks, task),
+                ClusterEvent::Task(task) => self.poll(&mut tasks, task),
                 event => self.with(|cluster| cluster.handle(event)),
             }
             if let Some(failure) = self.with(|cluster| cluster.failure().cloned()) {

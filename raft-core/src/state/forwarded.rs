@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 
-use crate::state::Reader;
+use crate::state::ReadOrigin;
 use crate::types::{Instant, LogIndex, ReadId};
 
 /// Reads at a follower that wait for the leader to confirm them.
@@ -19,7 +19,7 @@ pub(crate) struct Forwarded {
     pub(crate) first: u64,
     /// Number of the next request.
     pub(crate) next: u64,
-    pub(crate) waiting: VecDeque<Asked>,
+    pub(crate) waiting: VecDeque<ForwardedRead>,
     /// When the last request left.
     pub(crate) asked_at: Instant,
     /// The highest read index that the present leader has named. Its answer may overtake the entries up to there.
@@ -29,7 +29,7 @@ pub(crate) struct Forwarded {
 /// A read, and the first request that covers it.
 #[derive(Clone, Copy, Debug)]
 #[cfg_attr(feature = "sim", derive(Hash))]
-pub(crate) struct Asked {
+pub(crate) struct ForwardedRead {
     pub(crate) read: ReadId,
     pub(crate) since: Instant,
     pub(crate) request: Option<u64>,
@@ -52,8 +52,8 @@ impl Forwarded {
     }
 
     /// Takes out all waiting reads: a follower that becomes the leader confirms them itself.
-    pub(crate) fn take(&mut self) -> impl Iterator<Item = Reader> {
-        self.waiting.drain(..).map(|asked| Reader::Own(asked.read))
+    pub(crate) fn take(&mut self) -> impl Iterator<Item = ReadOrigin> {
+        self.waiting.drain(..).map(|asked| ReadOrigin::Own(asked.read))
     }
 
     /// Marks all waiting reads as covered by no request, so that the next one covers them. It goes to a leader that
@@ -70,7 +70,7 @@ impl Forwarded {
         // Names every field, so that a new one has to be thought of here.
         let Forwarded { first: _, next: _, waiting, asked_at, committed: _ } = self;
         for asked in waiting {
-            let Asked { read: _, since, request: _ } = asked;
+            let ForwardedRead { read: _, since, request: _ } = asked;
             *since = now;
         }
         *asked_at = now;

@@ -10,8 +10,8 @@ mod snapshot;
 mod transfer;
 
 pub(crate) use catch_up_rounds::{Behind, Committed, SHORT_ROUND_TIMEOUTS};
-pub(crate) use forwarded::{Asked, Forwarded};
+pub(crate) use forwarded::{Forwarded, ForwardedRead};
 pub(crate) use progress::{Followers, Progress};
-pub(crate) use role::{Covered, Leader, Reader, Reads, RoleState, Votes};
+pub(crate) use role::{Covered, Leader, ReadOrigin, Reads, RoleState, Votes};
 pub(crate) use snapshot::Restoring;
-pub(crate) use transfer::{Transfer, Yielded};
+pub(crate) use transfer::{LeadershipTransfer, Yielded};

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use crate::flow::CommitRate;
-use crate::state::{Followers, Transfer};
+use crate::state::{Followers, LeadershipTransfer};
 use crate::types::{Instant, LogIndex, NodeId, ReadId};
 
 /// The role of a server (paper, Figure 4), with the state that only this role has.
@@ -45,7 +45,7 @@ pub(crate) struct Leader {
     /// No follower is throttled; see [`Raft::suspend_throttle`](crate::Raft::suspend_throttle).
     pub(crate) throttle_suspended: bool,
     /// The leadership transfer in progress.
-    pub(crate) transfer: Option<Transfer>,
+    pub(crate) transfer: Option<LeadershipTransfer>,
     /// `TimeoutNow` was sent in this term, whatever came of it. Then the followers' promises not to vote no longer
     /// protect this leader, and it has no lease.
     pub(crate) lease_void: bool,
@@ -82,7 +82,7 @@ pub(crate) struct Reads {
     /// The newest round that a majority has answered.
     pub(crate) confirmed: u64,
     /// Reads that no round covers yet.
-    pub(crate) arrived: Vec<Reader>,
+    pub(crate) arrived: Vec<ReadOrigin>,
     /// When these get a round, if none is confirmed before; [`Instant::NEVER`] if time alone will not give them one. Of no
     /// meaning while there are none.
     pub(crate) next_at: Instant,
@@ -97,7 +97,7 @@ pub(crate) struct Reads {
 }
 
 impl Reads {
-    pub(crate) fn new(arrived: Vec<Reader>) -> Self {
+    pub(crate) fn new(arrived: Vec<ReadOrigin>) -> Self {
         let (waiting, begun, all_asked_at) = (VecDeque::new(), VecDeque::new(), Instant::NEVER);
         let (newest_at, next_at) = (Instant(0), Instant::NEVER);
         Reads { round: 0, newest_at, confirmed: 0, arrived, next_at, waiting, begun, all_asked_at }
@@ -108,7 +108,7 @@ impl Reads {
 #[derive(Clone, Copy, Debug)]
 #[cfg_attr(feature = "sim", derive(Hash))]
 pub(crate) struct Covered {
-    pub(crate) reader: Reader,
+    pub(crate) reader: ReadOrigin,
     /// The read index: the commit index when the round began.
     pub(crate) index: LogIndex,
     pub(crate) round: u64,
@@ -119,7 +119,7 @@ pub(crate) struct Covered {
 /// The origin of a read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[cfg_attr(feature = "sim", derive(Hash))]
-pub(crate) enum Reader {
+pub(crate) enum ReadOrigin {
     /// A client of this server.
     Own(ReadId),
     /// A follower, with the number of its `ReadIndex` request.

@@ -13,7 +13,7 @@ const MOST_DOUBLINGS: u32 = 6;
 pub(crate) struct Sending {
     /// The snapshot that is being sent, or is to be sent again after a failure. As long as the follower needs compacted
     /// entries, it gets nothing else but heartbeats.
-    transfer: Option<Transfer>,
+    transfer: Option<SnapshotAttempt>,
     /// Last index of the newest snapshot that has arrived at the follower. It is matched only when the follower's state
     /// machine has taken the snapshot over, which can take long.
     delivered: LogIndex,
@@ -22,7 +22,7 @@ pub(crate) struct Sending {
 /// One attempt to send a snapshot.
 #[derive(Clone, Copy, Debug)]
 #[cfg_attr(feature = "sim", derive(Hash))]
-struct Transfer {
+struct SnapshotAttempt {
     /// The snapshot is only of use if it reaches this index: the start of the log when it was asked for.
     at_least: LogIndex,
     /// When it was asked for.
@@ -44,7 +44,7 @@ impl Sending {
         let due = self.transfer.is_none_or(|snapshot| snapshot.again_at.is_some_and(|at| now >= at));
         if due {
             let failures = self.transfer.map_or(0, |snapshot| snapshot.failures);
-            self.transfer = Some(Transfer { at_least, since: now, again_at: None, failures });
+            self.transfer = Some(SnapshotAttempt { at_least, since: now, again_at: None, failures });
         }
         due
     }
@@ -83,7 +83,7 @@ impl Sending {
             None => {
                 let again_at = Some(now + wait.saturating_mul(1 << snapshot.failures));
                 let failures = (snapshot.failures + 1).min(MOST_DOUBLINGS);
-                self.transfer = Some(Transfer { again_at, failures, ..snapshot });
+                self.transfer = Some(SnapshotAttempt { again_at, failures, ..snapshot });
                 None
             }
         }
@@ -110,7 +110,9 @@ impl Sending {
     /// See [`Raft::forget_time`](crate::Raft::forget_time).
     #[cfg(feature = "sim")]
     pub(crate) fn forget_time(&mut self, now: Instant) {
-        if let Sending { transfer: Some(Transfer { at_least: _, since, again_at, failures }), delivered: _ } = self {
+        if let Sending { transfer: Some(SnapshotAttempt { at_least: _, since, again_at, failures }), delivered: _ } =
+            self
+        {
             (*since, *again_at, *failures) = (now, again_at.map(|_| now), 0);
         }
     }

@@ -8,7 +8,7 @@ use crate::types::{Instant, NodeId};
 /// A leadership transfer in progress. It is part of the leader's state, so it ends with the leadership at the latest.
 #[derive(Clone, Copy, Debug)]
 #[cfg_attr(feature = "sim", derive(Hash))]
-pub(crate) struct Transfer {
+pub(crate) struct LeadershipTransfer {
     pub(crate) to: NodeId,
     /// When the transfer has failed.
     pub(crate) until: Instant,

@@ -8,7 +8,7 @@ use super::activity::Activity;
 const GRACE: Duration = Duration::from_secs(1);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum State {
+pub(super) enum ConnectionState {
     /// The node has been waiting for the client for longer than the [`GRACE`].
     Stalled,
     /// The node has only just begun to wait for the client, as in any handshake.
@@ -23,7 +23,7 @@ pub(super) enum State {
 pub(super) struct Candidate {
     /// A later connection has a higher number.
     pub(super) number: u64,
-    pub(super) state: State,
+    pub(super) state: ConnectionState,
     /// The time since its last progress.
     pub(super) silence: Duration,
 }
@@ -33,13 +33,13 @@ impl Candidate {
     pub(super) fn of(number: u64, activity: &Activity, now: Instant) -> Option<Self> {
         let silence = activity.silence(now);
         let state = if activity.is_blocked() && silence >= GRACE {
-            if activity.is_served() { State::Behind } else { State::Stalled }
+            if activity.is_served() { ConnectionState::Behind } else { ConnectionState::Stalled }
         } else if activity.is_served() {
             return None;
         } else if activity.awaits_client() {
-            State::Awaited
+            ConnectionState::Awaited
         } else {
-            State::Idle
+            ConnectionState::Idle
         };
         Some(Candidate { number, state, silence })
     }
@@ -54,7 +54,7 @@ pub(super) struct Crowd {
 }
 
 impl Crowd {
-    fn in_state(&self, state: State) -> impl Iterator<Item = &Candidate> {
+    fn in_state(&self, state: ConnectionState) -> impl Iterator<Item = &Candidate> {
         self.candidates.iter().filter(move |candidate| candidate.state == state)
     }
 }
@@ -69,21 +69,21 @@ pub(super) fn choose(crowds: &[Crowd], places: usize) -> Option<(usize, u64)> {
     let count = |state| crowds.iter().map(|crowd| crowd.in_state(state).count()).sum::<usize>();
     let candidates: usize = crowds.iter().map(|crowd| crowd.candidates.len()).sum();
     let most_awaited = (places / 4).min(candidates / 2);
-    let state = if count(State::Stalled) > 0 {
-        State::Stalled
-    } else if count(State::Awaited) > most_awaited {
-        State::Awaited
-    } else if count(State::Idle) > 0 {
-        State::Idle
-    } else if count(State::Behind) > 0 {
-        State::Behind
+    let state = if count(ConnectionState::Stalled) > 0 {
+        ConnectionState::Stalled
+    } else if count(ConnectionState::Awaited) > most_awaited {
+        ConnectionState::Awaited
+    } else if count(ConnectionState::Idle) > 0 {
+        ConnectionState::Idle
+    } else if count(ConnectionState::Behind) > 0 {
+        ConnectionState::Behind
     } else {
-        State::Awaited
+        ConnectionState::Awaited
     };
     let offers = crowds.iter().enumerate().filter_map(|(position, crowd)| {
         let size = crowd.in_state(state).count();
         // The older half of the idle connections stays: those clients were there before a leak began.
-        let staying = if state == State::Idle { size / 2 } else { 0 };
+        let staying = if state == ConnectionState::Idle { size / 2 } else { 0 };
         let candidate = crowd.in_state(state).skip(staying).max_by_key(|candidate| candidate.silence)?;
         Some((size.saturating_sub(crowd.spared), candidate, position))
     });
@@ -93,11 +93,11 @@ pub(super) fn choose(crowds: &[Crowd], places: usize) -> Option<(usize, u64)> {
 
 #[cfg(test)]
 mod tests {
-    use super::State::{Awaited, Behind, Idle, Stalled};
+    use super::ConnectionState::{Awaited, Behind, Idle, Stalled};
     use super::*;
 
     /// Each connection has been silent for longer than the next.
-    fn crowd(states: &[State]) -> Crowd {
+    fn crowd(states: &[ConnectionState]) -> Crowd {
         let candidate = |(number, &state)| Candidate { number, state, silence: Duration::from_secs(99 - number) };
         Crowd { candidates: (0..).zip(states).map(candidate).collect(), spared: 0 }
     }

@@ -10,11 +10,11 @@ const PERIOD: Duration = Duration::from_secs(10);
 #[derive(Debug)]
 pub struct LogLimit {
     lines: u32,
-    state: Mutex<State>,
+    state: Mutex<Period>,
 }
 
 #[derive(Debug)]
-struct State {
+struct Period {
     period_began: Option<Instant>,
     logged: u32,
     suppressed: u64,
@@ -23,7 +23,7 @@ struct State {
 impl LogLimit {
     /// A limit of so many `lines` in a period.
     pub const fn new(lines: u32) -> Self {
-        LogLimit { lines, state: Mutex::new(State { period_began: None, logged: 0, suppressed: 0 }) }
+        LogLimit { lines, state: Mutex::new(Period { period_began: None, logged: 0, suppressed: 0 }) }
     }
 
     /// `Some` if a line may be logged now, with the number of lines that were suppressed since the last one.

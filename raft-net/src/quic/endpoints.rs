@@ -11,7 +11,7 @@ use tokio::net::TcpListener;
 use crate::quic::config::Limits;
 use crate::quic::error::NetError;
 use crate::quic::socket::{self, Role, reaches};
-use crate::quic::tcp::{self, Claim, Tunnels};
+use crate::quic::tcp::{self, TunnelGuard, Tunnels};
 use crate::wire::close::CloseCode;
 
 /// How often a node that takes any port tries another, because the TCP port of that number is taken.
@@ -21,7 +21,7 @@ const OTHER_PORTS: u32 = 20;
 #[derive(Clone, Debug)]
 pub(crate) struct Endpoints {
     /// At least one. A node is dialled from the first that can reach it.
-    udp: Arc<[Udp]>,
+    udp: Arc<[UdpEndpoint]>,
     pub(crate) tcp: Endpoint,
     pub(crate) tunnels: Arc<Tunnels>,
     /// Whether others can dial these endpoints.
@@ -29,7 +29,7 @@ pub(crate) struct Endpoints {
 }
 
 #[derive(Debug)]
-struct Udp {
+struct UdpEndpoint {
     endpoint: Endpoint,
     address: SocketAddr,
     /// The address from which it dials, unless the kernel chooses.
@@ -164,7 +164,7 @@ impl Endpoints {
             let config = socket::endpoint_config(data_dir.take(), limits.max_udp_payload)?;
             let endpoint = socket::endpoint(config, server.cloned(), socket, source)?;
             let own = Some(address.ip()).filter(|ip| !ip.is_unspecified());
-            udp.push(Udp { endpoint, address, source: source.or(own) });
+            udp.push(UdpEndpoint { endpoint, address, source: source.or(own) });
         }
         let tunnels = Tunnels::new(limits.idle_timeout);
         let config = socket::endpoint_config(None, limits.max_udp_payload)?;
@@ -185,7 +185,7 @@ impl Endpoints {
         self.udp.iter().position(|udp| reaches(udp.address.ip(), to.ip()))
     }
 
-    fn udp_for(&self, to: SocketAddr) -> &Udp {
+    fn udp_for(&self, to: SocketAddr) -> &UdpEndpoint {
         &self.udp[self.index_for(to).unwrap_or(0)]
     }
 
@@ -195,7 +195,7 @@ impl Endpoints {
     }
 
     /// Connects over TCP, from the IP address from which UDP would be sent.
-    pub(crate) async fn open_tunnel(&self, to: SocketAddr) -> io::Result<Claim> {
+    pub(crate) async fn open_tunnel(&self, to: SocketAddr) -> io::Result<TunnelGuard> {
         let udp = self.udp_for(to);
         let source = udp.source.filter(|source| reaches(*source, to.ip()));
         self.tunnels.dial(to, source, if self.listens { udp.address.port() } else { 0 }).await

@@ -8,7 +8,7 @@ use raft_core::NodeId;
 
 use crate::quic::endpoints::Endpoints;
 use crate::quic::error::DialError;
-use crate::quic::tcp::Claim;
+use crate::quic::tcp::TunnelGuard;
 use crate::text::excerpt;
 
 /// Time without an answer over UDP after which TCP is tried beside it.
@@ -92,7 +92,7 @@ impl Attempt<'_> {
         self.handshake(self.endpoints.towards(self.address), self.address).await
     }
 
-    async fn over_tcp(&self, tunnel: Claim) -> Result<Connection, DialError> {
+    async fn over_tcp(&self, tunnel: TunnelGuard) -> Result<Connection, DialError> {
         let connection = self.handshake(&self.endpoints.tcp, tunnel.address).await?;
         tunnel.keep();
         Ok(connection)

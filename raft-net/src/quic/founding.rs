@@ -51,7 +51,7 @@ pub struct Asker {
 
 /// What an endpoint knows of foundings.
 #[derive(Debug, Default)]
-pub(crate) struct State {
+pub(crate) struct FoundingState {
     pub(crate) own: watch::Sender<Stated>,
     pub(crate) rules: OnceLock<Arc<dyn Rules>>,
     /// The nodes of other foundings that were refused, each with the explanation and the time.

@@ -158,9 +158,9 @@ impl RefUnwindSafe for NetMetrics {}
 struct Connections {
     /// Open connections; those of clients with the client's name.
     live: Vec<(Connection, Option<String>)>,
-    past: Udp,
+    past: UdpCounts,
     /// The last sum, and until when it is used.
-    sum: Option<(Instant, Udp)>,
+    sum: Option<(Instant, UdpCounts)>,
 }
 
 impl Connections {
@@ -169,7 +169,7 @@ impl Connections {
     /// Adding up takes a lock for each connection. So the sum is used for twenty times as long as that took: at most a
     /// twentieth of the time goes into it, however often it is asked for. When the disk hangs, all waiting clients ask
     /// for the node's status at once.
-    fn udp(&mut self) -> Udp {
+    fn udp(&mut self) -> UdpCounts {
         let begin = Instant::now();
         if let Some((_, sum)) = self.sum.filter(|(until, _)| begin < *until) {
             return sum;
@@ -182,7 +182,7 @@ impl Connections {
 }
 
 #[derive(Clone, Copy, Debug, Default)]
-struct Udp {
+struct UdpCounts {
     bytes_sent: u64,
     bytes_received: u64,
     datagrams_sent: u64,
@@ -190,7 +190,7 @@ struct Udp {
     sends: u64,
 }
 
-impl Udp {
+impl UdpCounts {
     fn add(&mut self, connection: &Connection) {
         let stats = connection.stats();
         self.bytes_sent += stats.udp_tx.bytes;

@@ -54,7 +54,7 @@ pub(crate) async fn send(shared: Arc<Shared>, link: Arc<Link>, mut outgoing: Out
     // Neither semaphore is ever closed.
     let _offer = link.offers.acquire().await;
     // More than a few at a time would only slow one another down.
-    let place = Place::new(shared.sending.acquire().await.ok(), &shared);
+    let place = TransferSlot::new(shared.sending.acquire().await.ok(), &shared);
     outgoing.begin();
     let OutgoingSnapshot { to, header, source, progress, done } = outgoing;
     let source = Reading(Some(source));
@@ -70,15 +70,15 @@ pub(crate) async fn send(shared: Arc<Shared>, link: Arc<Link>, mut outgoing: Out
 ///
 /// A transfer that takes longer than `snapshot_turn` gives up its place and goes on without: a slow link holds up no
 /// others.
-struct Place<'a> {
+struct TransferSlot<'a> {
     permit: Option<SemaphorePermit<'a>>,
     since: Instant,
     turn: Duration,
 }
 
-impl<'a> Place<'a> {
+impl<'a> TransferSlot<'a> {
     fn new(permit: Option<SemaphorePermit<'a>>, shared: &Shared) -> Self {
-        Place { permit, since: Instant::now(), turn: shared.limits.snapshot_turn }
+        TransferSlot { permit, since: Instant::now(), turn: shared.limits.snapshot_turn }
     }
 
     /// Awaits `work`. Gives up the place if its time ends meanwhile.
@@ -126,7 +126,7 @@ impl Drop for Writing {
 
 struct Sending<'a> {
     shared: &'a Shared,
-    place: Place<'a>,
+    place: TransferSlot<'a>,
     connection: Connection,
     source: Reading,
     header: &'a SnapshotHeader,
@@ -401,7 +401,7 @@ async fn receive_checked(
         .receiving
         .try_acquire()
         .map_err(|_| ReceiveError::from("enough snapshots are being received; try again later"))?;
-    let mut place = Place::new(Some(permit), shared);
+    let mut place = TransferSlot::new(Some(permit), shared);
     let (end, is_growing) = (header.end(), header.is_growing);
     let begin = move || receiver.begin_from(peer, data_dir, &header).map(|(at, sink)| (at, Writing(Some(sink))));
     let (offset, mut sink) = blocking(begin).await?;

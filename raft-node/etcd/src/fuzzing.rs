@@ -16,19 +16,19 @@ use tonic::Code;
 use super::base::errors::Status;
 use super::port::authority::{AnyAuthority, CONTINUATION, END_HEADERS, HEAD, HEADERS, MAX_FRAME, PREFACE};
 use super::rpc::format::{Format, Message, PREFIX};
-use super::rpc::request::{Compression, Reader};
+use super::rpc::request::{Compression, RequestReader};
 
 /// How a body is read.
 #[derive(Clone, Copy)]
-struct Call {
+struct BodyFormat {
     format: Format,
     compression: Compression,
     limit: usize,
 }
 
-impl Call {
-    fn reader(self) -> Reader {
-        Reader::new(self.format, self.compression, self.limit)
+impl BodyFormat {
+    fn reader(self) -> RequestReader {
+        RequestReader::new(self.format, self.compression, self.limit)
     }
 
     fn unary<T: Message>(self, body: &[u8]) -> Result<T, Status> {
@@ -70,7 +70,7 @@ pub fn gateway(data: &[u8]) -> bool {
 fn body(format: Format, data: &[u8]) -> bool {
     let mut choices = Choices::new(data);
     let check = choices.one_of([
-        check::<TxnRequest> as fn(Call, &[u8], usize) -> bool,
+        check::<TxnRequest> as fn(BodyFormat, &[u8], usize) -> bool,
         check::<WatchRequest>,
         check::<RangeRequest>,
         check::<LeaseGrantRequest>,
@@ -79,11 +79,11 @@ fn body(format: Format, data: &[u8]) -> bool {
     let (compression, limit) =
         choices.one_of([(Compression::Gzip, 4096), (Compression::Gzip, 24), (Compression::Unsupported, 200)]);
     let part = 1 + choices.pick(20);
-    check(Call { format, compression, limit }, choices.rest(), part)
+    check(BodyFormat { format, compression, limit }, choices.rest(), part)
 }
 
 /// The parts must not matter, a call with one request must agree with a stream, and no request may exceed the limit.
-fn check<T: Message + Debug + PartialEq>(call: Call, body: &[u8], part: usize) -> bool {
+fn check<T: Message + Debug + PartialEq>(call: BodyFormat, body: &[u8], part: usize) -> bool {
     let (requests, code) = call.streamed::<T>(body, usize::MAX);
     let in_parts = call.streamed::<T>(body, part);
     assert_eq!((&requests, code), (&in_parts.0, in_parts.1), "the parts matter");
@@ -101,11 +101,11 @@ fn check<T: Message + Debug + PartialEq>(call: Call, body: &[u8], part: usize) -
 }
 
 /// A request that was taken must be taken again in the form in which clients write it, also compressed.
-fn check_again<T: Message + Debug + PartialEq>(call: Call, request: &T) {
+fn check_again<T: Message + Debug + PartialEq>(call: BodyFormat, request: &T) {
     let length = request.encoded_len();
     assert!(call.format == Format::Grpc || length <= call.limit);
     // A negative enum takes five bytes from some clients, and ten from others.
-    let roomy = Call { compression: Compression::Gzip, limit: 1 << 20, ..call };
+    let roomy = BodyFormat { compression: Compression::Gzip, limit: 1 << 20, ..call };
     let encoded = call.format.encode(request, length);
     assert_eq!(&roomy.unary::<T>(&encoded).expect("it was taken before"), request);
     if call.format == Format::Grpc && length.is_multiple_of(8) {
@@ -113,8 +113,8 @@ fn check_again<T: Message + Debug + PartialEq>(call: Call, request: &T) {
         let packed =
             packer.write_all(&encoded[PREFIX..]).and_then(|()| packer.finish()).expect("memory can be written");
         let body = [&[1][..], &(packed.len() as u32).to_be_bytes(), &packed].concat();
-        assert_eq!(&Call { limit: length, ..roomy }.unary::<T>(&body).expect("it just fits"), request);
-        assert!(length == 0 || Call { limit: length - 1, ..roomy }.unary::<T>(&body).is_err(), "it is too large");
+        assert_eq!(&BodyFormat { limit: length, ..roomy }.unary::<T>(&body).expect("it just fits"), request);
+        assert!(length == 0 || BodyFormat { limit: length - 1, ..roomy }.unary::<T>(&body).is_err(), "it is too large");
     }
 }
 

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use raft_node_api::sessions::{Answer, Refused, first_serial};
+use raft_node_api::sessions::{Refused, SessionAnswer, first_serial};
 use raft_node_client::{Client, Error};
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep, timeout_at};
@@ -59,12 +59,12 @@ impl Pool {
             let mut lease = Lease { pool: self, place: Some(Place { serial: last.serial + 1, ..last }) };
             let body = Submission { place: lease.place, command }.encode();
             let (answer, doubt) = client.write_in_session(body, end).await.map_err(ReplicaError::of_write)?;
-            let refusal = match Answer::decode(&answer) {
-                Some(Answer::Reply(reply)) => return Ok(answer.slice_ref(reply)),
-                Some(Answer::Refused(Refused::ReplyTooLong)) => {
+            let refusal = match SessionAnswer::decode(&answer) {
+                Some(SessionAnswer::Reply(reply)) => return Ok(answer.slice_ref(reply)),
+                Some(SessionAnswer::Refused(Refused::ReplyTooLong)) => {
                     return Err(ReplicaError::ReplyLost("it was too long to be kept for a retry".to_owned()));
                 }
-                Some(Answer::Refused(refusal)) => refusal,
+                Some(SessionAnswer::Refused(refusal)) => refusal,
                 _ => return Err(ReplicaError::OutcomeUnknown(NO_REPLICA.to_owned())),
             };
             // The session has expired, and the idle ones probably have, too.
@@ -95,8 +95,8 @@ impl Pool {
                 return Ok(last);
             }
         };
-        match Answer::decode(&answer) {
-            Some(Answer::Opened { session }) => Ok(Place { session, serial: first_serial() }),
+        match SessionAnswer::decode(&answer) {
+            Some(SessionAnswer::Opened { session }) => Ok(Place { session, serial: first_serial() }),
             _ => Err(ReplicaError::Refused(NO_REPLICA.to_owned())),
         }
     }

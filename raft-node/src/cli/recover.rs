@@ -3,7 +3,7 @@
 use anyhow::{Context as _, Result, bail};
 use raft_core::{EntryKind, LogIndex, NodeId, Status};
 use raft_node::{Shortfall, Survivor};
-use raft_node_kv::auth::{Caller, Change};
+use raft_node_kv::auth::{AuthChange, Caller};
 use raft_node_kv::commands::{Command, Phase, Progress};
 use raft_node_kv::{auth, commands};
 use raft_node_runtime::layout;
@@ -53,7 +53,7 @@ pub(super) fn run(args: &RecoverArgs) -> Result<Done> {
             commands.push(commands::encode(&Command::SetClusterId { cluster_id: commands::new_cluster_id() }));
         }
         if args.disable_auth {
-            commands.push(auth::Command::Change(Change::Disable).encode());
+            commands.push(auth::AuthCommand::Change(AuthChange::Disable).encode());
         }
         if is_upgraded {
             commands = commands.iter().map(|command| auth::wrap(&Caller::Node, command)).collect();

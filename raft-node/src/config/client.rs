@@ -29,7 +29,7 @@ pub struct ClientFile {
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-struct File {
+struct ClientToml {
     cluster: String,
     #[serde(default, deserialize_with = "millis")]
     timeout_ms: Option<u64>,
@@ -39,7 +39,7 @@ struct File {
     tls: TlsFiles,
 }
 
-impl Content for File {
+impl Content for ClientToml {
     const SECTION: &str = "nodes";
     const OTHER_SECTION: &str = "node";
     const MIXED_UP: &str =
@@ -50,7 +50,7 @@ impl Content for File {
 impl Variables {
     /// The variables of an environment that set keys of a client's file.
     pub fn of_client(environment: impl IntoIterator<Item = (OsString, OsString)>) -> Self {
-        Self::of::<File>(environment)
+        Self::of::<ClientToml>(environment)
     }
 }
 
@@ -87,7 +87,7 @@ impl ClientFile {
         Self::validate(&source, source.parse(text)?)
     }
 
-    fn validate(source: &Source<'_>, file: File) -> Result<Self, ConfigError> {
+    fn validate(source: &Source<'_>, file: ClientToml) -> Result<Self, ConfigError> {
         let cluster = file.cluster.trim().to_owned();
         if let Err(error) = raft_net::CertifiedName::node(cluster.as_str(), NodeId(1)).dns_name() {
             return Err(source.invalid("cluster", format!("cannot be used: {error}")));

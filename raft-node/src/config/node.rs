@@ -183,7 +183,7 @@ pub struct Overrides {
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-struct File {
+struct NodeToml {
     node: NodeSection,
     #[serde(default)]
     peers: BTreeMap<String, String>,
@@ -359,7 +359,7 @@ struct LimitsSection {
     max_reply_bytes_per_connection: Option<usize>,
 }
 
-impl Content for File {
+impl Content for NodeToml {
     const SECTION: &str = "node";
     const OTHER_SECTION: &str = "nodes";
     const MIXED_UP: &str = "looks like a client's file, but a node's is needed, with `[node]`";
@@ -373,7 +373,7 @@ impl Content for File {
 impl Variables {
     /// The variables of an environment that set keys of a node's file.
     pub fn of_node(environment: impl IntoIterator<Item = (OsString, OsString)>) -> Self {
-        Self::of::<File>(environment)
+        Self::of::<NodeToml>(environment)
     }
 }
 
@@ -441,11 +441,11 @@ impl NodeConfig {
 
     fn validate(
         source: &Source<'_>,
-        file: File,
+        file: NodeToml,
         overrides: Overrides,
         is_new_cluster: fn(&Path) -> bool,
     ) -> Result<Self, ConfigError> {
-        let File { node, peers, tls, raft, limits, access, snapshot, log, metrics, storage, etcd } = file;
+        let NodeToml { node, peers, tls, raft, limits, access, snapshot, log, metrics, storage, etcd } = file;
         if node.id.0 == 0 {
             return Err(source.invalid("node.id", "must be at least 1; 0 is no node"));
         }

@@ -28,10 +28,10 @@ const EXPIRES_SOON: Duration = Duration::from_hours(14 * 24);
 const TOLD_EVERY: Duration = Duration::from_hours(24);
 
 /// Contents of the files; `None` for one that cannot be read.
-type Contents = Vec<Option<Vec<u8>>>;
+type FileContents = Vec<Option<Vec<u8>>>;
 
 /// A certificate that is loaded: that of the node, or that of its port for etcd's API.
-pub(super) trait Identity: Clone {
+pub(super) trait LoadedCertificate: Clone {
     /// What the log calls it.
     const NAME: &str;
     /// What the log says of new files that cannot be used.
@@ -52,7 +52,7 @@ pub(super) trait Identity: Clone {
     }
 }
 
-impl Identity for TlsIdentity {
+impl LoadedCertificate for TlsIdentity {
     const NAME: &str = "the certificate";
     const UNUSABLE: &str = "the certificate's files have changed, and cannot be used: the one before stays in use";
 
@@ -78,7 +78,7 @@ impl Identity for TlsIdentity {
     }
 }
 
-impl Identity for ServerIdentity {
+impl LoadedCertificate for ServerIdentity {
     const NAME: &str = "the certificate of `[etcd]`";
     const UNUSABLE: &str = "the files of `[etcd]` have changed, and cannot be used: those before stay in use";
 
@@ -112,9 +112,9 @@ pub(super) struct Certificates<T> {
     /// The URLs or addresses that the node advertises for this certificate's port.
     advertised: Vec<String>,
     /// The files that are in use.
-    used: Contents,
+    used: FileContents,
     /// The files at the last check.
-    seen: Contents,
+    seen: FileContents,
     /// Whether it has been logged that the files in `seen` cannot be used.
     is_told: bool,
     current: watch::Sender<T>,
@@ -179,7 +179,7 @@ impl Certificates<ServerIdentity> {
     }
 }
 
-impl<T: Identity> Certificates<T> {
+impl<T: LoadedCertificate> Certificates<T> {
     fn new(files: Vec<PathBuf>, load: impl Fn() -> Result<T> + Send + Sync + 'static) -> Result<Self> {
         // Read before they are loaded, so that a change in between is noticed at the next check.
         let used = contents(&files);
@@ -187,7 +187,12 @@ impl<T: Identity> Certificates<T> {
     }
 
     /// The `first` certificate was loaded after the files had the contents `used`.
-    fn of(files: Vec<PathBuf>, used: Contents, first: T, load: impl Fn() -> Result<T> + Send + Sync + 'static) -> Self {
+    fn of(
+        files: Vec<PathBuf>,
+        used: FileContents,
+        first: T,
+        load: impl Fn() -> Result<T> + Send + Sync + 'static,
+    ) -> Self {
         let current = watch::Sender::new(first);
         Certificates {
             files,
@@ -331,7 +336,7 @@ fn nearing(end: SystemTime) -> Option<String> {
     }
 }
 
-fn contents(files: &[PathBuf]) -> Contents {
+fn contents(files: &[PathBuf]) -> FileContents {
     files.iter().map(|file| fs::read(file).ok()).collect()
 }
 

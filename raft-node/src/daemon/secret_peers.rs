@@ -25,7 +25,7 @@ use super::schemes;
 
 const INTERVAL: Duration = Duration::from_millis(100);
 
-type Addresses = BTreeMap<NodeId, String>;
+type PeerAddresses = BTreeMap<NodeId, String>;
 
 /// Runs until the node stops. It also runs without a secret or an authority, since the next start may have both.
 pub(super) async fn follow(config: NodeConfig, application: Arc<KvApplication>, identity: watch::Sender<TlsIdentity>) {
@@ -163,7 +163,7 @@ impl Follower<'_> {
 }
 
 /// The members' addresses. `dialled` has those of founders, which the log may lack.
-fn addresses(status: &Status, dialled: &Addresses) -> Addresses {
+fn addresses(status: &Status, dialled: &PeerAddresses) -> PeerAddresses {
     let address = |id: NodeId| {
         let logged = MemberInfo::decode(&status.membership.info(id)).map(|info| info.address);
         let address = logged.filter(|address| !address.is_empty()).or_else(|| dialled.get(&id).cloned());
@@ -174,7 +174,7 @@ fn addresses(status: &Status, dialled: &Addresses) -> Addresses {
 
 /// The schemes of the `members`, by their `records`. A member keeps the scheme that it had `before` if it has no record,
 /// like a founder that has not run yet, or if its record has http at another address, as after a move that has failed.
-fn judge(own: NodeId, members: &Addresses, records: &Members, before: &PeerSchemes) -> PeerSchemes {
+fn judge(own: NodeId, members: &PeerAddresses, records: &Members, before: &PeerSchemes) -> PeerSchemes {
     let mut known = PeerSchemes { own_urls: before.own_urls.clone(), ..PeerSchemes::default() };
     for (id, address) in members {
         let urls = records.get(&id.0).map_or(&[][..], |record| &record.peer_urls);

@@ -17,7 +17,7 @@ pub fn history(data: &[u8]) -> bool {
     let for_users = auth::dry_run(data);
     let is_valid = decode::<Command>(&message).is_ok()
         || decode::<Query>(&message).is_ok()
-        || auth::Command::decode(&for_users).is_some();
+        || auth::AuthCommand::decode(&for_users).is_some();
     if !is_valid {
         return false;
     }
@@ -30,14 +30,14 @@ pub fn history(data: &[u8]) -> bool {
     let commands = [enable, grant, put("a", 1), put("k", 0), message.clone(), upgrade, put("k", 0), message.clone()];
     let user = str::to_owned;
     let changes = [
-        auth::Change::AddUser { user: user("a"), hash: None },
-        auth::Change::AddUser { user: user(auth::ROOT), hash: None },
-        auth::Change::GrantRole { user: user(auth::ROOT), role: auth::ROOT.to_owned() },
-        auth::Change::Enable,
+        auth::AuthChange::AddUser { user: user("a"), hash: None },
+        auth::AuthChange::AddUser { user: user(auth::ROOT), hash: None },
+        auth::AuthChange::GrantRole { user: user(auth::ROOT), role: auth::ROOT.to_owned() },
+        auth::AuthChange::Enable,
     ];
     let limited = auth::wrap(&Caller::Certificate(user("a")), &message);
     let with_users = [auth::wrap(&Caller::Node, &for_users), limited.clone()];
-    let changes = changes.map(|change| auth::Command::Change(change).encode());
+    let changes = changes.map(|change| auth::AuthCommand::Change(change).encode());
     let commands = [&commands[..], &changes, &with_users].concat();
     let entries = Segment::pack(LogIndex(1), Term(1), EntryKind::Command, &commands).expect("there are some");
     store.apply(&entries.into(), &mut Replies::new(true)).expect("the store works");

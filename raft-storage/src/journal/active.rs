@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use super::direct::Direct;
 use super::file::{PAGE, SegmentFile, Title};
-use super::frame::{self, Place};
+use super::frame::{self, FramePosition};
 use super::pages::Pages;
 use super::parts::Parts;
 use crate::error::StorageError;
@@ -72,7 +72,7 @@ impl Active {
     /// Because of the zeros, a page is either written from its beginning or still in memory (but for the first write
     /// after an open), so it need not be read first.
     fn write_frame(&mut self, journal: u128, title: &[u8], body: &Parts) -> Result<(), StorageError> {
-        let place = Place { journal, segment: self.file.number, offset: self.at };
+        let place = FramePosition { journal, segment: self.file.number, offset: self.at };
         let (header, checksum) = frame::seal(body, place, self.previous);
         let end = self.at + (header.len() + body.len()) as u64;
         let zeros = &[0; PAGE][..(end.next_multiple_of(PAGE as u64) - end) as usize];

@@ -5,7 +5,7 @@ use std::io::{self, IoSlice};
 use std::path::Path;
 
 use super::file::{self, PAGE, SegmentFile, Title, Titled};
-use super::frame::{self, Place};
+use super::frame::{self, FramePosition};
 use super::replay::MAX_CAPACITY;
 use crate::error::StorageError;
 use crate::mark::{MarkFile, Position};
@@ -26,14 +26,14 @@ pub(crate) fn check_unmixed(dir: &Path, marks: &MarkFile) -> Result<(), StorageE
 fn newer_segment(dir: &Path, marked: u64) -> io::Result<Option<u64>> {
     let (numbers, _) = file::list(dir)?;
     let Some(&newest) = numbers.last().filter(|newest| newest.saturating_sub(marked) >= 2) else { return Ok(None) };
-    let Found::Begun(first) = read(dir, marked)? else { return Ok(None) };
+    let SegmentContent::Begun(first) = read(dir, marked)? else { return Ok(None) };
     for number in marked + 1..newest {
         if numbers.binary_search(&number).is_err() {
             return Ok(Some(newest));
         }
         let title = match Title::decode(&SegmentFile::open(dir, number)?.read(0, PAGE)?) {
             Titled::Yes(title) if title.number == number => title,
-            _ => return Ok(matches!(read(dir, number)?, Found::Unused).then_some(newest)),
+            _ => return Ok(matches!(read(dir, number)?, SegmentContent::Unused).then_some(newest)),
         };
         if number == marked + 1 && first.behind == Behind::Nothing && first.end.offset < title.previous_end {
             return Ok(Some(newest));
@@ -52,9 +52,9 @@ pub(super) fn find_hole(dir: &Path, numbers: &[u64]) -> io::Result<Option<Positi
             return Ok(None);
         }
         let frames = match read(dir, number)? {
-            Found::Begun(frames) => frames,
-            Found::Unused => return Ok(before),
-            Found::Damaged => return Ok(None),
+            SegmentContent::Begun(frames) => frames,
+            SegmentContent::Unused => return Ok(before),
+            SegmentContent::Damaged => return Ok(None),
         };
         if before.is_some_and(|before| before.offset < frames.previous_end) {
             return Ok(before);
@@ -84,7 +84,7 @@ pub(super) fn cut_at(dir: &Path, hole: Position) -> io::Result<()> {
 }
 
 /// What the file of a segment holds.
-enum Found {
+enum SegmentContent {
     Begun(Frames),
     /// It had no first frame yet when its beginning was copied.
     Unused,
@@ -106,20 +106,20 @@ enum Behind {
     LaterFrames,
 }
 
-fn read(dir: &Path, number: u64) -> io::Result<Found> {
+fn read(dir: &Path, number: u64) -> io::Result<SegmentContent> {
     let file = SegmentFile::open(dir, number)?;
     if !(PAGE as u64..=MAX_CAPACITY).contains(&file.capacity) {
-        return Ok(Found::Damaged);
+        return Ok(SegmentContent::Damaged);
     }
     let bytes = file.read_whole(Vec::new())?;
     let title = match Title::decode(&bytes[..PAGE]) {
         Titled::Yes(title) if title.number == number => title,
         // A file that was renamed for reuse still has its old title.
-        Titled::Yes(_) => return Ok(Found::Unused),
-        Titled::No if bytes[..PAGE].iter().all(|byte| *byte == 0) => return Ok(Found::Unused),
-        Titled::No | Titled::Newer(_) => return Ok(Found::Damaged),
+        Titled::Yes(_) => return Ok(SegmentContent::Unused),
+        Titled::No if bytes[..PAGE].iter().all(|byte| *byte == 0) => return Ok(SegmentContent::Unused),
+        Titled::No | Titled::Newer(_) => return Ok(SegmentContent::Damaged),
     };
-    let place = |at: usize| Place { journal: title.journal, segment: number, offset: at as u64 };
+    let place = |at: usize| FramePosition { journal: title.journal, segment: number, offset: at as u64 };
     let rest = |at: usize| bytes.get(at..).unwrap_or_default();
     let mut at = PAGE;
     while let Some(frame) = frame::parse(rest(at), place(at)) {
@@ -128,12 +128,12 @@ fn read(dir: &Path, number: u64) -> io::Result<Found> {
     if title.capacity.is_some_and(|capacity| file.capacity < capacity)
         || frame::wrong_bit(rest(at), place(at)).is_some()
     {
-        return Ok(Found::Damaged);
+        return Ok(SegmentContent::Damaged);
     }
     if at == PAGE {
-        return Ok(Found::Unused);
+        return Ok(SegmentContent::Unused);
     }
     let behind = if frame::find(&bytes, place(at), at).is_some() { Behind::LaterFrames } else { Behind::Nothing };
     let end = Position { file: number, offset: at as u64 };
-    Ok(Found::Begun(Frames { previous_end: title.previous_end, end, behind }))
+    Ok(SegmentContent::Begun(Frames { previous_end: title.previous_end, end, behind }))
 }

@@ -24,7 +24,7 @@ const MAGIC: [u8; 4] = *b"RfJ1";
 
 /// Where a frame is. It is not valid anywhere else.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Place {
+pub(super) struct FramePosition {
     pub(super) journal: u128,
     pub(super) segment: u64,
     pub(super) offset: u64,
@@ -48,7 +48,7 @@ pub(super) fn size(body: usize) -> usize {
 
 /// Returns the header of a frame with this body, and the checksum in it. Behind the body there must be zeros up to the
 /// frame's [`size`].
-pub(super) fn seal(body: &Parts, place: Place, previous: u32) -> ([u8; HEADER], u32) {
+pub(super) fn seal(body: &Parts, place: FramePosition, previous: u32) -> ([u8; HEADER], u32) {
     let length = body.len() as u32;
     let mark = mark(place, previous, length);
     let checksum = body.iter().fold(seed(mark), crc32c::crc32c_append);
@@ -60,7 +60,7 @@ pub(super) fn seal(body: &Parts, place: Place, previous: u32) -> ([u8; HEADER], 
 }
 
 /// Decodes the frame at the beginning of `bytes`. `None` if there is no valid one.
-pub(super) fn parse(bytes: &[u8], place: Place) -> Option<Frame<'_>> {
+pub(super) fn parse(bytes: &[u8], place: FramePosition) -> Option<Frame<'_>> {
     let (header, rest) = bytes.split_first_chunk()?;
     let Header { previous, checksum, .. } = Header::read(header);
     let (body, found) = body_of(header, rest, place)?;
@@ -83,7 +83,7 @@ impl Header {
 
 /// The body behind a header, and its computed checksum. `None` if the header is not valid in this place, or the body is
 /// incomplete.
-fn body_of<'a>(header: &[u8; HEADER], rest: &'a [u8], place: Place) -> Option<(&'a [u8], u32)> {
+fn body_of<'a>(header: &[u8; HEADER], rest: &'a [u8], place: FramePosition) -> Option<(&'a [u8], u32)> {
     let Header { mark: found, length, previous, .. } = Header::read(header);
     // The length first: it is cheaper than the mark, and rules out most of what an earlier use of a file has left.
     let body = rest.get(..length as usize)?;
@@ -92,7 +92,7 @@ fn body_of<'a>(header: &[u8; HEADER], rest: &'a [u8], place: Place) -> Option<(&
 
 /// Position of the single bit that must be flipped to make a valid frame of the beginning of `bytes`, if one is enough.
 /// It counts from the lowest bit of the first byte.
-pub(super) fn wrong_bit(bytes: &[u8], place: Place) -> Option<usize> {
+pub(super) fn wrong_bit(bytes: &[u8], place: FramePosition) -> Option<usize> {
     let (header, rest) = bytes.split_first_chunk::<HEADER>()?;
     let rights = |bit: &usize| {
         let mut header = *header;
@@ -114,7 +114,7 @@ pub(super) fn wrong_bit(bytes: &[u8], place: Place) -> Option<usize> {
 }
 
 /// Whether `bytes` begin with a header that is valid in this place, whatever has become of the body.
-pub(super) fn was_begun(bytes: &[u8], place: Place, previous: u32) -> bool {
+pub(super) fn was_begun(bytes: &[u8], place: FramePosition, previous: u32) -> bool {
     bytes
         .first_chunk()
         .map(Header::read)
@@ -125,12 +125,12 @@ pub(super) fn was_begun(bytes: &[u8], place: Place, previous: u32) -> bool {
 ///
 /// A frame is written only when the one before it is durable. So everything before the frame that is found was
 /// acknowledged.
-pub(super) fn find(bytes: &[u8], place: Place, from: usize) -> Option<usize> {
+pub(super) fn find(bytes: &[u8], place: FramePosition, from: usize) -> Option<usize> {
     (from.next_multiple_of(ALIGN)..bytes.len())
         .step_by(ALIGN)
         // Most of what is searched was never written. Zeros are no frame in any place: see `MAGIC`.
         .filter(|at| !bytes[*at..].starts_with(&[0; HEADER]))
-        .find(|at| parse(&bytes[*at..], Place { offset: *at as u64, ..place }).is_some())
+        .find(|at| parse(&bytes[*at..], FramePosition { offset: *at as u64, ..place }).is_some())
 }
 
 /// Initial value of a frame's checksum, to be continued with the body.
@@ -138,7 +138,7 @@ fn seed(mark: u32) -> u32 {
     crc32c::crc32c_append(mark, &MAGIC)
 }
 
-fn mark(place: Place, previous: u32, length: u32) -> u32 {
+fn mark(place: FramePosition, previous: u32, length: u32) -> u32 {
     let mut seed = [0; 40];
     seed[..16].copy_from_slice(&place.journal.to_be_bytes());
     seed[16..24].copy_from_slice(&place.segment.to_be_bytes());
@@ -154,9 +154,9 @@ mod tests {
 
     use super::*;
 
-    const PLACE: Place = Place { journal: 7 << 100, segment: 3, offset: 4096 };
+    const PLACE: FramePosition = FramePosition { journal: 7 << 100, segment: 3, offset: 4096 };
 
-    fn frame(body: &[u8], place: Place, previous: u32) -> Vec<u8> {
+    fn frame(body: &[u8], place: FramePosition, previous: u32) -> Vec<u8> {
         let mut parts = Parts::default();
         parts.put(&body[..body.len() / 3]);
         parts.share(Bytes::copy_from_slice(&body[body.len() / 3..]));
@@ -172,9 +172,9 @@ mod tests {
             assert_eq!((good.len(), good.len() % ALIGN), (size(body.len()), 0));
             let parsed = parse(&good, PLACE).expect("it is whole");
             assert_eq!((parsed.body, parsed.previous, parsed.size), (body, 5, good.len()));
-            assert_eq!(parse(&good, Place { journal: 8, ..PLACE }), None);
-            assert_eq!(parse(&good, Place { segment: 4, ..PLACE }), None);
-            assert_eq!(parse(&good, Place { offset: 4104, ..PLACE }), None);
+            assert_eq!(parse(&good, FramePosition { journal: 8, ..PLACE }), None);
+            assert_eq!(parse(&good, FramePosition { segment: 4, ..PLACE }), None);
+            assert_eq!(parse(&good, FramePosition { offset: 4104, ..PLACE }), None);
             for bit in 0..(HEADER + body.len()) * 8 {
                 let mut bad = good.clone();
                 bad[bit / 8] ^= 1 << (bit % 8);
@@ -207,13 +207,13 @@ mod tests {
     #[test]
     fn a_later_frame_is_found_behind_damage() {
         let mut bytes = vec![0xAA; 64];
-        bytes.extend(frame(b"later", Place { offset: 64, ..PLACE }, 1));
+        bytes.extend(frame(b"later", FramePosition { offset: 64, ..PLACE }, 1));
         assert_eq!(find(&bytes, PLACE, 0), Some(64));
         assert_eq!(find(&bytes, PLACE, 64), Some(64));
         assert_eq!(find(&bytes, PLACE, 65), None);
-        assert_eq!(find(&bytes, Place { segment: 9, ..PLACE }, 0), None, "of an earlier use of the file");
+        assert_eq!(find(&bytes, FramePosition { segment: 9, ..PLACE }, 0), None, "of an earlier use of the file");
         // Inside of an entry it is no frame: it was made for another place.
-        let inner = frame(b"smuggled", Place { offset: 0, ..PLACE }, 0);
+        let inner = frame(b"smuggled", FramePosition { offset: 0, ..PLACE }, 0);
         assert_eq!(find(&inner, PLACE, 0), Some(0));
         assert_eq!(find(&[&[0; 8][..], &inner].concat(), PLACE, 0), None);
     }
@@ -223,7 +223,7 @@ mod tests {
     fn zeros_are_no_frame_in_any_place_and_hide_none() {
         assert_ne!(seed(0), 0);
         for at in [0, 8, 16, 24, 4096] {
-            let bytes = [vec![0; at], frame(b"", Place { offset: at as u64, ..PLACE }, 0)].concat();
+            let bytes = [vec![0; at], frame(b"", FramePosition { offset: at as u64, ..PLACE }, 0)].concat();
             assert_eq!(find(&bytes, PLACE, 0), Some(at));
         }
     }

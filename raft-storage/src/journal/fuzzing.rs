@@ -10,7 +10,7 @@ use raft_core::{
 };
 
 use super::file::{self, PAGE, Title};
-use super::frame::{self, Place};
+use super::frame::{self, FramePosition};
 use super::parts::Parts;
 use super::replay::{Replayed, replay};
 use super::{index, record};
@@ -107,7 +107,7 @@ impl Damage {
 }
 
 /// Entries that belong to a log, and the position of the file in which they lie.
-struct Located {
+struct LocatedEntries {
     group: GroupId,
     entries: Segment,
     file: usize,
@@ -120,7 +120,7 @@ struct Author {
     body: Parts,
     previous: u32,
     logs: BTreeMap<GroupId, Outline>,
-    pieces: Vec<Located>,
+    pieces: Vec<LocatedEntries>,
     /// Whether anything was written that the store would not write.
     has_lied: bool,
 }
@@ -164,7 +164,8 @@ impl Author {
             piece.group != group || kept.map(|kept| piece.entries = kept).is_some()
         });
         let file = self.files.len() - 1;
-        let appended = write.entries.segments().iter().map(|entries| Located { group, entries: entries.clone(), file });
+        let appended =
+            write.entries.segments().iter().map(|entries| LocatedEntries { group, entries: entries.clone(), file });
         self.pieces.extend(appended);
         self.logs.insert(group, log);
     }
@@ -173,7 +174,7 @@ impl Author {
     fn move_piece(&mut self, choices: &mut Choices<'_>) {
         self.end_frame();
         let which = choices.pick(self.pieces.len());
-        if let Some(Located { group, entries, file }) = self.pieces.get_mut(which) {
+        if let Some(LocatedEntries { group, entries, file }) = self.pieces.get_mut(which) {
             record::put_moved(&mut self.body, *group, entries.first_index(), entries.bytes());
             *file = self.files.len() - 1;
         }
@@ -216,7 +217,7 @@ impl Author {
         let file = self.files.last_mut().expect("a segment is begun first");
         let (body, at) = (std::mem::take(&mut self.body), file.len());
         let (header, checksum) =
-            frame::seal(&body, Place { journal: JOURNAL, segment, offset: at as u64 }, self.previous);
+            frame::seal(&body, FramePosition { journal: JOURNAL, segment, offset: at as u64 }, self.previous);
         file.extend(header);
         body.iter().for_each(|part| file.extend(part));
         file.resize(at + frame::size(body.len()), 0);

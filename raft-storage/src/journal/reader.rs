@@ -10,7 +10,7 @@ use super::file::SegmentFile;
 use super::index::{self, Index, Location};
 use crate::error::StorageError;
 use crate::rocks::{Pace, RocksReader};
-use crate::storage::{Found, StorageReader};
+use crate::storage::{CollectedEntries, StorageReader};
 
 /// Size up to which a piece is read together with its neighbours, in bytes: for it, a system call costs more than a copy.
 const SMALL: u32 = 4 << 10;
@@ -25,7 +25,7 @@ const KEPT: usize = 4;
 const LARGEST_KEPT: u32 = 8 << 20;
 
 /// A location, and the file in which it lies.
-type Place = (Location, Arc<SegmentFile>);
+type FileLocation = (Location, Arc<SegmentFile>);
 
 /// Reader of a [`JournalStorage`](crate::JournalStorage). Each call sees one consistent state of the log.
 #[derive(Clone)]
@@ -59,7 +59,12 @@ impl JournalReader {
     }
 
     /// Reads neighbours, and lets `found` take its share. Returns whether it wants more.
-    fn take(&self, places: &[Place], group: GroupId, found: &mut Found) -> Result<bool, StorageError> {
+    fn take(
+        &self,
+        places: &[FileLocation],
+        group: GroupId,
+        found: &mut CollectedEntries,
+    ) -> Result<bool, StorageError> {
         let location = places[0].0;
         if !(SMALL + 1..=LARGEST_KEPT).contains(&location.length) {
             return found.take(&read(places, group)?);
@@ -92,7 +97,7 @@ impl StorageReader for JournalReader {
     ) -> Result<Entries, StorageError> {
         loop {
             let places = self.index.read().find(group, first, last, max_bytes);
-            let mut found = Found::new(group, first, last, max_bytes);
+            let mut found = CollectedEntries::new(group, first, last, max_bytes);
             let mut result = Ok(true);
             for neighbours in places.chunk_by(are_neighbours).flat_map(|all| all.chunks(AT_ONCE)) {
                 result = self.take(neighbours, group, &mut found);
@@ -115,20 +120,20 @@ impl StorageReader for JournalReader {
 
 /// Lets the next reads have the same memory. A follower that catches up would otherwise push everything else out of the
 /// page cache.
-fn leave_cache(read: &[Place]) {
+fn leave_cache(read: &[FileLocation]) {
     for places in read.chunk_by(|(a, _), (b, _)| a.segment == b.segment) {
         let ((first, file), (last, _)) = (&places[0], &places[places.len() - 1]);
         file.leave_cache_behind(u64::from(first.offset)..u64::from(last.offset + last.length));
     }
 }
 
-fn are_neighbours((a, _): &Place, (b, _): &Place) -> bool {
+fn are_neighbours((a, _): &FileLocation, (b, _): &FileLocation) -> bool {
     let gap = b.offset.checked_sub(a.offset + a.length);
     a.segment == b.segment && a.length.max(b.length) <= SMALL && gap.is_some_and(|gap| gap <= GAP)
 }
 
 /// Reads consecutive pieces, each a neighbour of the one before, with one system call, and verifies them as one segment.
-fn read(places: &[Place], group: GroupId) -> Result<Segment, StorageError> {
+fn read(places: &[FileLocation], group: GroupId) -> Result<Segment, StorageError> {
     let ((first, file), (last, _)) = (&places[0], &places[places.len() - 1]);
     if places.len() == 1 {
         return index::read(file, group, *first);
@@ -136,7 +141,7 @@ fn read(places: &[Place], group: GroupId) -> Result<Segment, StorageError> {
     let length = last.offset + last.length - first.offset;
     let around = file.read(u64::from(first.offset), length as usize).map_err(index::read_error)?;
     // Into memory of their own: the entries may be kept for a while, and what lies between them is not counted.
-    let piece = |(at, _): &Place| &around[(at.offset - first.offset) as usize..][..at.length as usize];
+    let piece = |(at, _): &FileLocation| &around[(at.offset - first.offset) as usize..][..at.length as usize];
     index::verify(group, first.first, places.iter().map(piece).collect::<Vec<_>>().concat().into())
 }
 

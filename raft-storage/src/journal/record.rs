@@ -43,7 +43,7 @@ pub(super) struct Start {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Record {
+pub(super) enum JournalRecord {
     Write {
         group: GroupId,
         hard_state: Option<HardState>,
@@ -136,8 +136,8 @@ fn put_piece(body: &mut Parts, first: LogIndex, entries: Bytes) -> Piece {
 }
 
 /// The records of a body, in order. `None` stands for bytes that are not a valid record; nothing follows it.
-pub(super) fn records(body: &[u8]) -> impl Iterator<Item = Option<Record>> {
-    let mut fields = Fields { body, at: 0 };
+pub(super) fn records(body: &[u8]) -> impl Iterator<Item = Option<JournalRecord>> {
+    let mut fields = FieldReader { body, at: 0 };
     let mut broken = false;
     std::iter::from_fn(move || {
         if broken || fields.at == body.len() {
@@ -149,33 +149,33 @@ pub(super) fn records(body: &[u8]) -> impl Iterator<Item = Option<Record>> {
     })
 }
 
-struct Fields<'a> {
+struct FieldReader<'a> {
     body: &'a [u8],
     at: usize,
 }
 
-impl Fields<'_> {
-    fn record(&mut self) -> Option<Record> {
+impl FieldReader<'_> {
+    fn record(&mut self) -> Option<JournalRecord> {
         let (kind, group) = (self.u8()?, GroupId(self.u64()?));
         match kind {
             WRITE => self.write(group),
             CHECKPOINT => {
                 let (hard_state, start) = (self.hard_state()?, self.start()?);
-                Some(Record::Checkpoint { group, hard_state, start, last: LogIndex(self.u64()?) })
+                Some(JournalRecord::Checkpoint { group, hard_state, start, last: LogIndex(self.u64()?) })
             }
-            MOVED => Some(Record::Moved { group, piece: self.piece()? }),
+            MOVED => Some(JournalRecord::Moved { group, piece: self.piece()? }),
             _ => None,
         }
     }
 
-    fn write(&mut self, group: GroupId) -> Option<Record> {
+    fn write(&mut self, group: GroupId) -> Option<JournalRecord> {
         let which = self.u8()?;
         let hard_state = if which & HARD_STATE != 0 { Some(self.hard_state()?) } else { None };
         let start = if which & START != 0 { Some(self.start()?) } else { None };
         let truncate_from = if which & TRUNCATE != 0 { Some(LogIndex(self.u64()?)) } else { None };
         let number = self.u32()?;
         let pieces = (0..number).map(|_| self.piece()).collect::<Option<_>>()?;
-        Some(Record::Write { group, hard_state, start, replaced: which & REPLACED != 0, truncate_from, pieces })
+        Some(JournalRecord::Write { group, hard_state, start, replaced: which & REPLACED != 0, truncate_from, pieces })
     }
 
     fn hard_state(&mut self) -> Option<HardState> {
@@ -271,7 +271,8 @@ mod tests {
                 assert_eq!((piece.first, &body[piece.bytes.clone()]), (segment.first_index(), &segment.bytes()[..]));
             }
             let found: Vec<_> = records(&body[6..]).collect();
-            let [Some(Record::Write { group, hard_state, start, replaced, truncate_from, pieces })] = &found[..] else {
+            let [Some(JournalRecord::Write { group, hard_state, start, replaced, truncate_from, pieces })] = &found[..]
+            else {
                 panic!("{found:?}")
             };
             assert_eq!((*group, *hard_state, *truncate_from), (GROUP, write.hard_state, write.truncate_from));
@@ -292,9 +293,9 @@ mod tests {
         let found: Vec<_> = records(&body).map(Option::unwrap).collect();
         let start = Start { last: LogId::ZERO, membership: None };
         let checkpoint =
-            Record::Checkpoint { group: GROUP, hard_state: HardState::default(), start, last: LogIndex(12) };
+            JournalRecord::Checkpoint { group: GROUP, hard_state: HardState::default(), start, last: LogIndex(12) };
         assert_eq!(found[0], checkpoint);
-        assert_eq!(found[1], Record::Moved { group: GROUP, piece: moved });
+        assert_eq!(found[1], JournalRecord::Moved { group: GROUP, piece: moved });
         assert_eq!(found.len(), 3);
         for cut in 0..body.len() {
             let found: Vec<_> = records(&body[..cut]).collect();

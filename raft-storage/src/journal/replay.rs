@@ -9,10 +9,10 @@ use bytes::Bytes;
 use raft_core::{GroupId, HardState, LogIndex, Segment, WriteError};
 
 use super::file::{self, FORMAT, PAGE, SegmentFile, Title, Titled};
-use super::frame::{self, Place};
+use super::frame::{self, FramePosition};
 use super::index::{self, Index, Location, read_error};
 use super::newest::Newest;
-use super::record::{self, Piece, Record, Start};
+use super::record::{self, JournalRecord, Piece, Start};
 use super::spans::Spans;
 use crate::error::StorageError;
 use crate::mark::{MarkFile, Position};
@@ -259,7 +259,7 @@ impl Replay<'_> {
 
     /// Whether no frame of the segment was ever acknowledged: at most its first one was being written.
     fn unused(&self, journal: u128, segment: u64, bytes: &[u8]) -> Result<bool, StorageError> {
-        let place = Place { journal, segment, offset: PAGE as u64 };
+        let place = FramePosition { journal, segment, offset: PAGE as u64 };
         let Some(rest) = bytes.get(PAGE..) else { return Err(damaged(self.dir, segment, "it is too short")) };
         Ok(match frame::parse(rest, place) {
             // If the title is missing, the sync that was to write both never returned. But a title with just one flipped
@@ -275,7 +275,7 @@ impl Replay<'_> {
     fn segment(&mut self, title: &Title, bytes: &Bytes, is_last: bool) -> Result<Ends, StorageError> {
         let (mut last, mut at, mut previous) = (PAGE, PAGE, title.previous);
         loop {
-            let place = Place { journal: title.journal, segment: title.number, offset: at as u64 };
+            let place = FramePosition { journal: title.journal, segment: title.number, offset: at as u64 };
             let Some(frame) = bytes.get(at..).and_then(|rest| frame::parse(rest, place)) else {
                 // At the very end, this may be a write that was interrupted. With another frame behind it, it is
                 // damage.
@@ -296,12 +296,12 @@ impl Replay<'_> {
                 return Err(damaged(self.dir, title.number, &format!("the frame at {at} follows on another one")));
             }
             let body = bytes.slice_ref(frame.body);
-            let records: Option<Vec<Record>> = record::records(&body).collect();
+            let records: Option<Vec<JournalRecord>> = record::records(&body).collect();
             let mut records = records
                 .ok_or_else(|| damaged(self.dir, title.number, &format!("the frame at {at} holds no records")))?;
             // Moved entries come last, because their place in the log depends on the rest of the frame. If this is the
             // first frame there is, the logs are known only from its checkpoints.
-            records.sort_by_key(|record| matches!(record, Record::Moved { .. }));
+            records.sort_by_key(|record| matches!(record, JournalRecord::Moved { .. }));
             for record in records {
                 self.record(record, title.number, at + frame::HEADER, &body)?;
             }
@@ -315,9 +315,9 @@ impl Replay<'_> {
     ///
     /// One thing differs: if entries lay in a segment that is gone by now, the index has a hole there, up to the record
     /// that moved or removed them.
-    fn record(&mut self, record: Record, segment: u64, base: usize, body: &Bytes) -> Result<(), StorageError> {
+    fn record(&mut self, record: JournalRecord, segment: u64, base: usize, body: &Bytes) -> Result<(), StorageError> {
         match record {
-            Record::Write { group, hard_state, start, replaced, truncate_from, pieces } => {
+            JournalRecord::Write { group, hard_state, start, replaced, truncate_from, pieces } => {
                 let state = self.state(group);
                 state.hard_state = hard_state.unwrap_or(state.hard_state);
                 if let Some(start) = start {
@@ -340,13 +340,13 @@ impl Replay<'_> {
                     self.spans(group).append(&entries);
                 }
             }
-            Record::Checkpoint { group, hard_state, start, last } => {
+            JournalRecord::Checkpoint { group, hard_state, start, last } => {
                 self.index.begin_after(group, start.last.index, false)?;
                 self.index.set_last(group, last)?;
                 self.spans(group).truncate(last.next());
                 self.states.insert(group, Group { hard_state, start });
             }
-            Record::Moved { group, piece } => {
+            JournalRecord::Moved { group, piece } => {
                 let (location, _) = locate(group, &piece, segment, base, body)?;
                 if !self.index.moved(group, location) {
                     return Err(self.misplaced(segment, group, &piece));
@@ -465,7 +465,7 @@ fn was_shortened(title: &Title, file: &SegmentFile) -> bool {
 /// Such a frame was durable, and may hold a vote: it must not be left out like a torn one. Nor may the bit be corrected.
 /// A torn frame can look the same by chance, even to the checksums of its entries, which are of the same kind.
 fn frame_with_flipped_bit(title: &Title, bytes: &[u8]) -> Option<usize> {
-    let place = |at: usize| Place { journal: title.journal, segment: title.number, offset: at as u64 };
+    let place = |at: usize| FramePosition { journal: title.journal, segment: title.number, offset: at as u64 };
     let mut at = PAGE;
     while let Some(frame) = frame::parse(bytes.get(at..)?, place(at)) {
         at += frame.size;
@@ -483,9 +483,9 @@ fn is_sound(body: &[u8]) -> bool {
         matches!(Segment::unpack(piece.first, Bytes::copy_from_slice(&body[piece.bytes.clone()])), Ok(Some(_)))
     };
     record::records(body).all(|record| match record {
-        Some(Record::Write { pieces, .. }) => pieces.iter().all(is_whole),
-        Some(Record::Moved { piece, .. }) => is_whole(&piece),
-        Some(Record::Checkpoint { .. }) => true,
+        Some(JournalRecord::Write { pieces, .. }) => pieces.iter().all(is_whole),
+        Some(JournalRecord::Moved { piece, .. }) => is_whole(&piece),
+        Some(JournalRecord::Checkpoint { .. }) => true,
         None => false,
     })
 }

@@ -42,14 +42,14 @@ const MUCH: u64 = 2 << 30;
 
 /// Whether a file is filled further, as the writer's thread sets it.
 #[derive(Debug, Default)]
-struct Pace {
+struct FillControl {
     /// The file is wanted at once: what is not filled yet is only allocated.
     hurry: AtomicBool,
     /// The storage is being closed: give up.
     over: AtomicBool,
 }
 
-impl Pace {
+impl FillControl {
     /// Pauses after a part that `took` this long, and says how to go on. Who sets a flag ends the pause.
     fn rest(&self, took: Duration) -> Fill {
         if self.fill() == Fill::On {
@@ -72,7 +72,7 @@ impl Pace {
 pub(super) struct Spares {
     orders: Option<Sender<Order>>,
     ready: Receiver<Result<SegmentFile, StorageError>>,
-    pace: Arc<Pace>,
+    pace: Arc<FillControl>,
     thread: Option<JoinHandle<()>>,
 }
 
@@ -81,7 +81,7 @@ impl Spares {
     pub(super) fn start(dir: PathBuf, most: usize) -> Result<Spares, StorageError> {
         let (orders, queue) = channel();
         let (sender, ready) = channel();
-        let pace = Arc::new(Pace::default());
+        let pace = Arc::new(FillControl::default());
         let its_pace = pace.clone();
         let thread = Builder::new()
             .name("raft-segments".into())
@@ -226,7 +226,7 @@ fn run(
     most: usize,
     queue: &Receiver<Order>,
     ready: &Sender<Result<SegmentFile, StorageError>>,
-    pace: &Pace,
+    pace: &FillControl,
 ) {
     // Obsolete files. They are reused and removed in the order of their numbers, so that there is no gap between the
     // segments on the disk at any time.

@@ -5,7 +5,7 @@ use rocksdb::{ColumnFamily, DB, WriteBatch};
 
 use super::bounds::Cut;
 use super::meta::{self, LogStart, Tag};
-use super::positions::Mark;
+use super::positions::RecordPosition;
 use super::record::{self, Generation, Key, Record};
 use super::scan::GroupState;
 use super::waste::Ledger;
@@ -28,7 +28,7 @@ pub(super) struct Head {
 
 /// A stored record.
 struct Located {
-    mark: Mark,
+    mark: RecordPosition,
     /// Checksum of the record before it.
     prev: u32,
     entries: Segment,
@@ -125,7 +125,11 @@ impl<'a> Changes<'a> {
             if record.last() >= index {
                 return Ok(Located { mark, prev: record.prev, entries: record.segment()? });
             }
-            mark = Mark { first: record.last().next(), position: mark.position + record.body.len() as u64, ..mark };
+            mark = RecordPosition {
+                first: record.last().next(),
+                position: mark.position + record.body.len() as u64,
+                ..mark
+            };
             iter.next();
         }
         check_iterator(&iter)?;

@@ -142,7 +142,7 @@ fn check_block(block: &[u8]) -> Result<Next, Bad> {
     while let Some((header, payload)) = rest.split_first_chunk() {
         let at = block.len() - rest.len();
         let bad = |what: String| Err(Bad { at, what });
-        let Header { checksum, length, kind } = Header::read(*header);
+        let FramingHeader { checksum, length, kind } = FramingHeader::read(*header);
         if kind == 0 && length == 0 {
             let zeros = payload.iter().all(|byte| *byte == 0);
             return if zeros { Ok(Next::Nothing) } else { bad("no header, but data behind it".to_owned()) };
@@ -165,17 +165,17 @@ fn check_block(block: &[u8]) -> Result<Next, Bad> {
 }
 
 /// The header of a frame.
-struct Header {
+struct FramingHeader {
     /// Of kind and payload.
     checksum: u32,
     length: usize,
     kind: u8,
 }
 
-impl Header {
+impl FramingHeader {
     fn read([c0, c1, c2, c3, l0, l1, kind]: [u8; HEADER]) -> Self {
         let checksum = unmask(u32::from_le_bytes([c0, c1, c2, c3]));
-        Header { checksum, length: usize::from(u16::from_le_bytes([l0, l1])), kind }
+        FramingHeader { checksum, length: usize::from(u16::from_le_bytes([l0, l1])), kind }
     }
 
     /// Whether the header is valid, given `payload`: the bytes behind it, with the frame's payload first.
@@ -190,7 +190,7 @@ impl Header {
 }
 
 /// What a file holds at an offset.
-pub(super) enum Frame {
+pub(super) enum FrameAt {
     /// A frame with the right checksum, up to offset `end`.
     Whole { begins_record: bool, ends_record: bool, end: usize },
     /// The end of the file, only zeros, or a frame that was cut short.
@@ -203,34 +203,34 @@ pub(super) enum Frame {
 
 /// Examines the frame at offset `at`. If the rest of that block is too short for a header, the frame begins with the
 /// next block.
-pub(super) fn frame_at(file: &[u8], at: usize) -> Frame {
+pub(super) fn frame_at(file: &[u8], at: usize) -> FrameAt {
     let at = begin_of(at);
-    let Some((header, payload)) = file.get(at..).and_then(|rest| rest.split_first_chunk()) else { return Frame::End };
-    let header = Header::read(*header);
-    let Header { length, kind, .. } = header;
+    let Some((header, payload)) = file.get(at..).and_then(|rest| rest.split_first_chunk()) else { return FrameAt::End };
+    let header = FramingHeader::read(*header);
+    let FramingHeader { length, kind, .. } = header;
     if kind == 0 && length == 0 && file[at..].iter().all(|byte| *byte == 0) {
-        return Frame::End;
+        return FrameAt::End;
     }
     if kind > *KINDS.end() {
-        return Frame::Foreign;
+        return FrameAt::Foreign;
     }
     if kind == 0 || HEADER + length > BLOCK - at % BLOCK {
-        return Frame::Bad;
+        return FrameAt::Bad;
     }
     if payload.len() < length {
-        return Frame::End;
+        return FrameAt::End;
     }
     if !header.belongs_to(payload) {
-        return Frame::Bad;
+        return FrameAt::Bad;
     }
-    Frame::Whole { begins_record: kind <= 2, ends_record: matches!(kind, 1 | 4), end: at + HEADER + length }
+    FrameAt::Whole { begins_record: kind <= 2, ends_record: matches!(kind, 1 | 4), end: at + HEADER + length }
 }
 
 /// The records from offset `at` on, each with the offset behind it, up to the first one that is incomplete or damaged.
 pub(super) fn records(file: &[u8], mut at: usize) -> impl Iterator<Item = (Vec<u8>, usize)> {
     std::iter::from_fn(move || {
         let mut record = Vec::new();
-        while let Frame::Whole { begins_record, ends_record, end } = frame_at(file, at) {
+        while let FrameAt::Whole { begins_record, ends_record, end } = frame_at(file, at) {
             if begins_record {
                 record.clear();
             }
@@ -251,15 +251,15 @@ fn begin_of(at: usize) -> usize {
     if room < HEADER { at + room } else { at }
 }
 
-/// The bytes of a file that belong to a [`Frame::Bad`]: as many as its header says, within its block and the file.
+/// The bytes of a file that belong to a [`FrameAt::Bad`]: as many as its header says, within its block and the file.
 pub(super) fn extent_of(file: &[u8], at: usize) -> Range<usize> {
     let begin = begin_of(at);
     let length =
-        file.get(begin..).and_then(|rest| rest.split_first_chunk()).map_or(0, |(h, _)| Header::read(*h).length);
+        file.get(begin..).and_then(|rest| rest.split_first_chunk()).map_or(0, |(h, _)| FramingHeader::read(*h).length);
     begin..(begin + HEADER + length).min((begin / BLOCK + 1) * BLOCK).min(file.len())
 }
 
-/// Whether flipping a single bit of a [`Frame::Bad`] would make it valid.
+/// Whether flipping a single bit of a [`FrameAt::Bad`] would make it valid.
 pub(super) fn is_one_bit_off(file: &[u8], at: usize) -> bool {
     let begin = begin_of(at);
     let block = &file[begin.min(file.len())..file.len().min((begin / BLOCK + 1) * BLOCK)];
@@ -267,12 +267,12 @@ pub(super) fn is_one_bit_off(file: &[u8], at: usize) -> bool {
     let flipped = |bit: usize| {
         let mut header = header;
         header[bit / 8] ^= 1 << (bit % 8);
-        Header::read(header)
+        FramingHeader::read(header)
     };
     if (0..HEADER * 8).any(|bit| flipped(bit).belongs_to(payload)) {
         return true;
     }
-    let header = Header::read(header);
+    let header = FramingHeader::read(header);
     let Some(payload) = payload.get(..header.length) else { return false };
     KINDS.contains(&header.kind) && wrong_bit(header.off_by(payload), payload.len()).is_some()
 }
@@ -295,7 +295,7 @@ fn whole(kind: u8, payload: &[u8], checksum: u32) -> impl Iterator<Item = usize>
 /// rest of its payload follows, which hardly ever looks like this.
 fn may_follow(bytes: &[u8]) -> bool {
     let Some((header, payload)) = bytes.split_first_chunk() else { return true };
-    let header = Header::read(*header);
+    let header = FramingHeader::read(*header);
     if !KINDS.contains(&header.kind) {
         return bytes.iter().all(|byte| *byte == 0);
     }

@@ -34,9 +34,9 @@ pub(crate) enum Tag {
     Identity = 0xF0,
 }
 
-pub(crate) type Key = [u8; 9];
+pub(crate) type MetaKey = [u8; 9];
 
-pub(crate) fn key(group: GroupId, tag: Tag) -> Key {
+pub(crate) fn key(group: GroupId, tag: Tag) -> MetaKey {
     let mut key = [0; 9];
     key[..8].copy_from_slice(&group.0.to_be_bytes());
     key[8] = tag as u8;
@@ -44,7 +44,7 @@ pub(crate) fn key(group: GroupId, tag: Tag) -> Key {
 }
 
 /// The identity belongs to no group; its tag keeps it apart from the group 0.
-pub(crate) fn identity_key() -> Key {
+pub(crate) fn identity_key() -> MetaKey {
     key(GroupId(0), Tag::Identity)
 }
 
@@ -122,7 +122,7 @@ fn newer(place: &str, found: u32, supported: u32) -> StorageError {
     StorageError::NewerFormat { place: place.to_owned(), found, supported }
 }
 
-pub(crate) fn encode_hard_state(key: &Key, state: HardState) -> Vec<u8> {
+pub(crate) fn encode_hard_state(key: &MetaKey, state: HardState) -> Vec<u8> {
     let mut value = vec![VALUE_FORMAT];
     value.extend_from_slice(&state.current_term.0.to_be_bytes());
     value.push(u8::from(state.voted_for.is_some()));
@@ -153,7 +153,7 @@ pub(crate) enum Founders {
     Returned(LogId),
 }
 
-pub(crate) fn encode_founders(key: &Key, founders: &Founders) -> Vec<u8> {
+pub(crate) fn encode_founders(key: &MetaKey, founders: &Founders) -> Vec<u8> {
     let (format, numbers) = match founders {
         Founders::Voters(voters) => (VALUE_FORMAT, voters.iter().map(|id| id.0).collect()),
         Founders::Returned(last) => (RETURNED_FORMAT, vec![last.index.0, last.term.0]),
@@ -177,7 +177,7 @@ pub(crate) fn decode_founders(key: &[u8], group: GroupId, value: &[u8]) -> Resul
 }
 
 /// The incarnations of other nodes, by node.
-pub(crate) fn encode_peers(key: &Key, peers: &BTreeMap<NodeId, u128>) -> Vec<u8> {
+pub(crate) fn encode_peers(key: &MetaKey, peers: &BTreeMap<NodeId, u128>) -> Vec<u8> {
     let mut value = vec![VALUE_FORMAT];
     for (id, incarnation) in peers {
         value.extend_from_slice(&id.0.to_be_bytes());
@@ -201,7 +201,7 @@ pub(crate) fn decode_peers(key: &[u8], group: GroupId, value: &[u8]) -> Result<B
     Ok(peers)
 }
 
-pub(crate) fn encode_cuts(key: &Key, cuts: &[Cut]) -> Vec<u8> {
+pub(crate) fn encode_cuts(key: &MetaKey, cuts: &[Cut]) -> Vec<u8> {
     let numbers = cuts.iter().flat_map(|cut| [cut.before.0, cut.from.0]).flat_map(u64::to_be_bytes);
     seal(key, std::iter::once(VALUE_FORMAT).chain(numbers).collect())
 }
@@ -236,7 +236,7 @@ pub(crate) struct LogStart {
 }
 
 /// Encodes a log start: in format 1 if there is no membership. In that format a log begins with a whole record.
-pub(crate) fn encode_log_start(key: &Key, start: &LogStart) -> Vec<u8> {
+pub(crate) fn encode_log_start(key: &MetaKey, start: &LogStart) -> Vec<u8> {
     let format = if start.membership.is_some() { START_FORMAT } else { VALUE_FORMAT };
     let mut value = vec![format];
     value.extend_from_slice(&start.id.index.0.to_be_bytes());

@@ -12,7 +12,7 @@ const STEP: u64 = 1 << 20;
 
 /// A record of the log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Mark {
+pub(super) struct RecordPosition {
     pub(super) generation: Generation,
     pub(super) first: LogIndex,
     /// Bytes of entries in the records before it, from an arbitrary origin.
@@ -31,7 +31,7 @@ pub(super) struct Positions {
     begin: u64,
     /// Position at which the log ends.
     end: u64,
-    known: VecDeque<Mark>,
+    known: VecDeque<RecordPosition>,
 }
 
 impl Positions {
@@ -46,19 +46,19 @@ impl Positions {
     }
 
     /// The known records that begin at `first` or later.
-    pub(super) fn from(&self, first: LogIndex) -> impl Iterator<Item = &Mark> {
+    pub(super) fn from(&self, first: LogIndex) -> impl Iterator<Item = &RecordPosition> {
         self.known.range(self.known.partition_point(|mark| mark.first < first)..)
     }
 
     /// The last known record that begins at `index` or before. The one that holds `index` is of the same generation.
-    pub(super) fn at_or_before(&self, index: LogIndex) -> Option<Mark> {
+    pub(super) fn at_or_before(&self, index: LogIndex) -> Option<RecordPosition> {
         self.known.partition_point(|mark| mark.first <= index).checked_sub(1).map(|at| self.known[at])
     }
 
     /// Appends a record that begins at index `first` and holds `bytes` bytes of entries.
     pub(super) fn push(&mut self, generation: Generation, first: LogIndex, bytes: u64, ledger: &mut Ledger) {
         if self.known.back().is_none_or(|mark| mark.generation != generation || self.end - mark.position >= STEP) {
-            self.known.push_back(Mark { generation, first, position: self.end });
+            self.known.push_back(RecordPosition { generation, first, position: self.end });
         }
         self.end += bytes;
         ledger.store(generation, bytes);
@@ -70,7 +70,7 @@ impl Positions {
     }
 
     /// Removes the records from `record` on.
-    pub(super) fn truncate(&mut self, record: Mark, ledger: &mut Ledger) {
+    pub(super) fn truncate(&mut self, record: RecordPosition, ledger: &mut Ledger) {
         while let Some(mark) = self.known.pop_back_if(|mark| mark.first >= record.first) {
             ledger.release(mark.generation, self.end - mark.position);
             self.end = mark.position;
@@ -80,7 +80,7 @@ impl Positions {
     }
 
     /// Removes the records before `record`. The log begins `before` bytes behind the beginning of that one.
-    pub(super) fn begin(&mut self, record: Mark, before: u64, ledger: &mut Ledger) {
+    pub(super) fn begin(&mut self, record: RecordPosition, before: u64, ledger: &mut Ledger) {
         while let Some(mark) = self.known.pop_front_if(|mark| mark.first <= record.first) {
             let end = self.known.front().map_or(record.position, |next| next.position.min(record.position));
             ledger.release(mark.generation, end - mark.position);
@@ -113,8 +113,8 @@ mod tests {
     }
 
     /// Each record has one entry, and each generation 700 records.
-    fn mark(index: u64) -> Mark {
-        Mark { generation: Generation(index / 700), first: LogIndex(index), position: sum(1, index - 1) }
+    fn mark(index: u64) -> RecordPosition {
+        RecordPosition { generation: Generation(index / 700), first: LogIndex(index), position: sum(1, index - 1) }
     }
 
     fn assert_needed(ledger: &Ledger, first: u64, last: u64) {

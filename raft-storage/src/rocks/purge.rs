@@ -18,7 +18,7 @@ use rocksdb::{BottommostLevelCompaction, CompactOptions, DB};
 use super::bounds::Bounds;
 use super::catalog::Catalog;
 use super::record::{Generation, KEY, Key};
-use super::waste::{Job, Ledger, Span};
+use super::waste::{GenerationRange, Job, Ledger};
 use super::{META, Options, RECORDS, column};
 use crate::error::StorageError;
 
@@ -27,12 +27,12 @@ use crate::error::StorageError;
 const PAUSES: (Duration, Duration) = (Duration::from_millis(200), Duration::from_mins(1));
 
 /// What has changed since the last order, and the generation that is being written.
-type Order = (Ledger, Generation);
+type PurgeOrder = (Ledger, Generation);
 
 /// Handle to the thread that frees space. It is told to do so whenever enough has accumulated.
 pub(super) struct Purger {
     /// `None` once it is being stopped.
-    queue: Option<Sender<Order>>,
+    queue: Option<Sender<PurgeOrder>>,
     thread: Option<JoinHandle<()>>,
     /// Obsolete bytes from which on the thread gets an order.
     worth: u64,
@@ -77,7 +77,7 @@ struct Worker {
 }
 
 impl Worker {
-    fn run(mut self, orders: &Receiver<Order>) {
+    fn run(mut self, orders: &Receiver<PurgeOrder>) {
         let mut pause = Duration::MAX;
         loop {
             // Orders go first: what they release need not be copied.
@@ -120,7 +120,7 @@ impl Worker {
         emptiest.map_or(Ok(false), |span| self.rewrite(span).map(|()| true))
     }
 
-    fn files(&self) -> Result<Vec<Span>, StorageError> {
+    fn files(&self) -> Result<Vec<GenerationRange>, StorageError> {
         let files = self.db.live_files().map_err(|error| StorageError::engine("list the files of the log", error))?;
         let generation = |key: Option<Vec<u8>>| Key::parse(&key.unwrap_or_default()).map(|key| key.generation);
         let files = files.into_iter().filter(|file| file.column_family_name == RECORDS);
@@ -128,7 +128,7 @@ impl Worker {
     }
 
     /// RocksDB leaves out a file that it has only just flushed; the next plan has it again.
-    fn delete(&mut self, span: Span) -> Result<(), StorageError> {
+    fn delete(&mut self, span: GenerationRange) -> Result<(), StorageError> {
         let [first, last] = keys(&span);
         self.db
             .delete_file_in_range_cf(column(&self.db, RECORDS)?, first, last)
@@ -137,7 +137,7 @@ impl Worker {
         Ok(())
     }
 
-    fn rewrite(&mut self, span: Span) -> Result<(), StorageError> {
+    fn rewrite(&mut self, span: GenerationRange) -> Result<(), StorageError> {
         let [first, last] = keys(&span);
         let mut options = CompactOptions::default();
         options.set_bottommost_level_compaction(BottommostLevelCompaction::ForceOptimized);
@@ -154,7 +154,7 @@ impl Worker {
 }
 
 /// The lowest and the highest key of these generations.
-fn keys(span: &Span) -> [[u8; KEY]; 2] {
+fn keys(span: &GenerationRange) -> [[u8; KEY]; 2] {
     [(span.start(), 0), (span.end(), u64::MAX)]
         .map(|(generation, n)| Key::new(*generation, GroupId(n), LogIndex(n)).encode())
 }

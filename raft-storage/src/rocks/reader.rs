@@ -11,7 +11,7 @@ use super::catalog::{Catalog, Run};
 use super::record::{Key, Record};
 use super::{RECORDS, check_iterator, column, iterate, read_error};
 use crate::error::StorageError;
-use crate::storage::{Found, StorageReader};
+use crate::storage::{CollectedEntries, StorageReader};
 
 /// Reader of a [`RocksStorage`](crate::RocksStorage). Each call sees one consistent state of the log.
 #[derive(Clone)]
@@ -71,7 +71,7 @@ impl StorageReader for RocksReader {
         }
         let (era, kept) = self.begun.take(group, first);
         // Says whether more is wanted. A record of which something is left is kept.
-        let take = |found: &mut Found, record: Segment| {
+        let take = |found: &mut CollectedEntries, record: Segment| {
             let wants_more = found.take(&record)?;
             if found.entries.last_index() < Some(record.last_index()) {
                 self.begun.keep(era, group, record);
@@ -81,12 +81,12 @@ impl StorageReader for RocksReader {
         // A kept record is of use only if it has all that is wanted: together with later ones from the database it might
         // not be one state of the log.
         if let Some(record) = kept {
-            let mut found = Found::new(group, first, last, max_bytes);
+            let mut found = CollectedEntries::new(group, first, last, max_bytes);
             if !take(&mut found, record)? {
                 return Ok(found.entries);
             }
         }
-        let mut found = Found::new(group, first, last, max_bytes);
+        let mut found = CollectedEntries::new(group, first, last, max_bytes);
         let catalog = self.catalog.read();
         let listing = catalog.get(&group).filter(|listing| listing.start < first);
         let runs = listing.map_or_default(|listing| listing.runs(first, last));

@@ -8,7 +8,7 @@ use std::path::Path;
 
 use rocksdb::DB;
 
-use super::framing::{BLOCK, Frame, current_manifest, frame_at, write_ahead_logs};
+use super::framing::{BLOCK, FrameAt, current_manifest, frame_at, write_ahead_logs};
 use crate::error::StorageError;
 
 /// Is told the bytes that were read, and may wait. Returns whether to go on.
@@ -63,9 +63,9 @@ fn bad_frame(mut file: impl io::Read, pace: Pace<'_>) -> io::Result<Option<usize
         let mut at = 0;
         loop {
             match frame_at(&block, at) {
-                Frame::Whole { end, .. } => at = end,
-                Frame::End => break,
-                Frame::Foreign | Frame::Bad => return Ok(Some(start + at)),
+                FrameAt::Whole { end, .. } => at = end,
+                FrameAt::End => break,
+                FrameAt::Foreign | FrameAt::Bad => return Ok(Some(start + at)),
             }
         }
         if !pace(block.len() as u64) || block.len() < BLOCK {

@@ -12,7 +12,7 @@ use std::fs::{self, OpenOptions};
 use std::io;
 use std::path::{Path, PathBuf};
 
-use super::framing::{Frame, HEADER, extent_of, frame_at, is_one_bit_off};
+use super::framing::{FrameAt, HEADER, extent_of, frame_at, is_one_bit_off};
 
 /// The most bytes that every disk writes as a whole.
 const SECTOR: usize = 512;
@@ -52,7 +52,7 @@ fn unfinished(file: &[u8]) -> Option<usize> {
     let (mut at, mut record) = (0, 0);
     loop {
         match frame_at(file, at) {
-            Frame::Whole { ends_record, end, .. } => {
+            FrameAt::Whole { ends_record, end, .. } => {
                 at = end;
                 if ends_record {
                     record = end;
@@ -60,13 +60,13 @@ fn unfinished(file: &[u8]) -> Option<usize> {
             }
             // RocksDB copes with zeros behind a whole record, and with a frame that is cut short, but not with zeros
             // behind the first frames of a record.
-            Frame::End => {
+            FrameAt::End => {
                 let rest = &file[at..];
                 return (at > record && rest.len() >= HEADER && is_zero(rest)).then_some(record);
             }
             // Written by another program, or damaged.
-            Frame::Foreign => return None,
-            Frame::Bad => break,
+            FrameAt::Foreign => return None,
+            FrameAt::Bad => break,
         }
     }
     // Whether all that the record has on this sector is zero, which may be a single byte. If it was written like that,
@@ -93,7 +93,7 @@ fn is_zero(bytes: &[u8]) -> bool {
 fn begins_a_record(file: &[u8], bad: usize) -> bool {
     let kind = |at: usize| file.get(at + HEADER - 1).copied().unwrap_or(0);
     let mut places = (bad + 1..file.len()).filter(|at| (1..=2).contains(&kind(*at)));
-    places.any(|at| matches!(frame_at(file, at), Frame::Whole { begins_record: true, .. }))
+    places.any(|at| matches!(frame_at(file, at), FrameAt::Whole { begins_record: true, .. }))
 }
 
 #[cfg(test)]

@@ -6,7 +6,7 @@ use std::ops::{Add, RangeInclusive};
 use super::record::Generation;
 
 /// Consecutive generations.
-pub(super) type Span = RangeInclusive<Generation>;
+pub(super) type GenerationRange = RangeInclusive<Generation>;
 
 /// Obsolete records may take as much room as the needed ones, and as this many write buffers.
 const SPARE_BUFFERS: u64 = 4;
@@ -39,9 +39,9 @@ impl Add for Usage {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Job {
     /// No record in them is needed.
-    Delete(Span),
+    Delete(GenerationRange),
     /// The needed records are copied to a new file, under the same keys.
-    Rewrite(Span),
+    Rewrite(GenerationRange),
 }
 
 /// The usage of each generation; or, at the writer, what is still to be [added](Self::absorb) to that.
@@ -77,12 +77,12 @@ impl Ledger {
         }
     }
 
-    pub(super) fn sum(&self, span: Span) -> Usage {
+    pub(super) fn sum(&self, span: GenerationRange) -> Usage {
         self.generations.range(span).fold(Usage::default(), |sum, (_, usage)| sum + *usage)
     }
 
     /// Notes that these generations have no obsolete records any more.
-    pub(super) fn cleaned(&mut self, span: Span) {
+    pub(super) fn cleaned(&mut self, span: GenerationRange) {
         let is_gone = |_: &Generation, usage: &mut Usage| {
             *usage = Usage { stored: usage.needed(), obsolete: 0 };
             usage.stored == 0
@@ -92,7 +92,7 @@ impl Ledger {
 
     /// Forgets generations that are in none of these files any more. A compaction drops what is obsolete when it begins,
     /// which may be before the ledger has heard of that.
-    pub(super) fn forget_gaps(&mut self, files: Vec<Span>) {
+    pub(super) fn forget_gaps(&mut self, files: Vec<GenerationRange>) {
         let mut next = Generation::default();
         for span in join(files) {
             self.generations.extract_if(next..*span.start(), |_, usage| usage.needed() == 0).for_each(drop);
@@ -105,7 +105,7 @@ impl Ledger {
     ///
     /// A file is rewritten only while more is obsolete than needed, and then the one with the least needed part: less
     /// than half. So, small neighbours aside, fewer bytes are ever copied than were appended.
-    pub(super) fn plan(&self, files: Vec<Span>, current: Generation, buffer_bytes: u64) -> Vec<Job> {
+    pub(super) fn plan(&self, files: Vec<GenerationRange>, current: Generation, buffer_bytes: u64) -> Vec<Job> {
         let closed = join(files).into_iter().filter(|span| *span.end() < current);
         let (unused, used): (Vec<_>, Vec<_>) =
             closed.map(|span| (span.clone(), self.sum(span))).partition(|(_, usage)| usage.needed() == 0);
@@ -115,7 +115,7 @@ impl Ledger {
 }
 
 /// Sorts spans, and joins those that share a generation.
-fn join(mut spans: Vec<Span>) -> Vec<Span> {
+fn join(mut spans: Vec<GenerationRange>) -> Vec<GenerationRange> {
     spans.sort_by_key(|span| *span.start());
     spans.dedup_by(|next, joined| {
         let overlaps = next.start() <= joined.end();
@@ -127,7 +127,7 @@ fn join(mut spans: Vec<Span>) -> Vec<Span> {
     spans
 }
 
-fn worth_rewriting(files: &[(Span, Usage)], buffer_bytes: u64) -> Option<Span> {
+fn worth_rewriting(files: &[(GenerationRange, Usage)], buffer_bytes: u64) -> Option<GenerationRange> {
     let all = files.iter().fold(Usage::default(), |sum, (_, usage)| sum + *usage);
     if all.obsolete.saturating_sub(all.needed()) <= buffer_bytes.saturating_mul(SPARE_BUFFERS) {
         return None;
@@ -147,7 +147,7 @@ mod tests {
 
     const BUFFER: u64 = 1600;
 
-    fn span(first: u64, last: u64) -> Span {
+    fn span(first: u64, last: u64) -> GenerationRange {
         Generation(first)..=Generation(last)
     }
 

@@ -56,7 +56,7 @@ impl Link {
 
     fn with(mut self, more_flows: usize) -> Self {
         let flow = || Flow {
-            congestion: Congestion::new(Limits { least: 0, most: MOST }),
+            congestion: Congestion::new(RateLimits { least: 0, most: MOST }),
             next: self.now,
             fetched: self.now,
             inflight: VecDeque::new(),
@@ -93,7 +93,7 @@ impl Link {
             let delay = (self.delay)(now.since(Instant(0)), (self.dice >> 32) as f64 / (1u64 << 32) as f64);
             self.busy_until = self.busy_until.max(now) + Duration::from_secs_f64(bytes as f64 / self.capacity);
             flow.inflight.push_back((now, self.busy_until + delay, bytes));
-            flow.congestion.sent(flow.inflight.len() == 1, Limits { least: self.least, most: self.most });
+            flow.congestion.sent(flow.inflight.len() == 1, RateLimits { least: self.least, most: self.most });
             if inflight + bytes >= window {
                 flow.congestion.filled_window();
             }
@@ -279,8 +279,8 @@ fn the_lowest_rate_holds_even_if_it_fills_the_link() {
 #[test]
 fn a_period_of_appends_that_all_suffered_from_one_stall_shows_no_queue() {
     let at = |millis: u64| Instant(millis * 1_000_000);
-    let mut congestion = Congestion::new(Limits { least: 0, most: MOST });
-    congestion.sent(true, Limits { least: 0, most: MOST });
+    let mut congestion = Congestion::new(RateLimits { least: 0, most: MOST });
+    congestion.sent(true, RateLimits { least: 0, most: MOST });
     // The 14th acknowledgement ends the first period.
     (0..14).for_each(|append| congestion.acked(at(append * 4 + 20), at(append * 4), 64_000));
     (14..19).for_each(|append| congestion.acked(at(200), at(append * 4), 64_000));
@@ -304,7 +304,7 @@ fn a_capacity_that_stays_the_same_is_tried_less_and_less_often() {
 /// Next to nothing arrives in a period in which the follower hangs. To rise from there would take long.
 #[test]
 fn one_period_lowers_the_rate_to_an_eighth_at_most() {
-    let mut congestion = Congestion::new(Limits { least: 0, most: MOST });
+    let mut congestion = Congestion::new(RateLimits { least: 0, most: MOST });
     congestion.give_way(Instant(0), 1000);
     assert_eq!(congestion.rate(), FIRST / 8);
 }
@@ -318,7 +318,7 @@ fn delays_that_are_seconds_apart_do_not_confirm_each_other() {
 
 #[test]
 fn a_follower_that_must_keep_up_with_many_writes_gets_the_whole_window() {
-    let window = |least, most| Congestion::new(Limits { least, most: MOST }).window(most);
+    let window = |least, most| Congestion::new(RateLimits { least, most: MOST }).window(most);
     assert_eq!([0, 8_000_000, u64::MAX].map(|least| window(least, 4 << 20)), [1 << 20, 2_000_000, 4 << 20]);
     assert_eq!([1000, 2 << 20, 16 << 20].map(|most| window(0, most)), [1000, 1 << 20, 4 << 20]);
 }

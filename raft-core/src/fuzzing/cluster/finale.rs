@@ -1,11 +1,11 @@
 //! Phases without faults, in the middle of a run and at its end. At the end, the cluster must serve.
 
-use super::{FINALE_ROUNDS, Server, Transfer, World, id_of, index_of};
+use super::{FINALE_ROUNDS, FuzzedCluster, FuzzedServer, SnapshotInFlight, id_of, index_of};
 use crate::raft::Raft;
 use crate::sim::checker::Violation;
 use crate::types::{Envelope, LogIndex, Term};
 
-impl World {
+impl FuzzedCluster {
     /// Lets everything go well for some rounds among the servers in the bit set `mask` (all, if it is empty).
     pub(super) fn settle(&mut self, mask: usize, rounds: usize) -> Result<(), Violation> {
         let everyone = (1 << self.servers.len()) - 1;
@@ -20,7 +20,7 @@ impl World {
                 self.take_over(i, true)?;
             }
             for n in (0..self.transfers.len()).rev() {
-                let Some(Transfer { from, wanted, .. }) = self.transfers.get(n) else { continue };
+                let Some(SnapshotInFlight { from, wanted, .. }) = self.transfers.get(n) else { continue };
                 if inside(*from) && index_of(wanted.to).is_some_and(inside) {
                     self.end_transfer(n, true, true)?;
                 }
@@ -89,7 +89,7 @@ impl World {
         if index == LogIndex::ZERO || members.is_joint() {
             return Ok(());
         }
-        let newer = |server: &Server| server.disk.live().memberships().into_iter().filter(|(at, _)| *at > index);
+        let newer = |server: &FuzzedServer| server.disk.live().memberships().into_iter().filter(|(at, _)| *at > index);
         let needed = |id| self.servers.iter().flat_map(newer).any(|(_, membership)| membership.contains(id));
         let gone = |i: &usize| {
             let id = id_of(*i);

@@ -13,7 +13,7 @@ pub(super) const NOW: Instant = Instant::from_millis(3_600_000);
 
 /// What is on its way to a server.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub(super) enum Sent {
+pub(super) enum Delivery {
     /// A message of the protocol.
     Message(Envelope),
     /// A snapshot, all of it.
@@ -44,27 +44,27 @@ pub(super) struct Arrived {
     pub(super) last: LogId,
 }
 
-impl Sent {
+impl Delivery {
     pub(super) fn from(&self) -> NodeId {
         match self {
-            Sent::Message(envelope) => envelope.from,
-            Sent::Snapshot(snapshot) => snapshot.from,
-            Sent::Arrived(arrived) => arrived.from,
+            Delivery::Message(envelope) => envelope.from,
+            Delivery::Snapshot(snapshot) => snapshot.from,
+            Delivery::Arrived(arrived) => arrived.from,
         }
     }
 
     pub(super) fn to(&self) -> NodeId {
         match self {
-            Sent::Message(envelope) => envelope.to,
-            Sent::Snapshot(snapshot) => snapshot.to,
-            Sent::Arrived(arrived) => arrived.to,
+            Delivery::Message(envelope) => envelope.to,
+            Delivery::Snapshot(snapshot) => snapshot.to,
+            Delivery::Arrived(arrived) => arrived.to,
         }
     }
 }
 
 /// A step of an exploration: it happens to one server.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub(super) enum Event {
+pub(super) enum ExploredEvent {
     /// A message arrives.
     Deliver(MessageId),
     /// The reply to a heartbeat arrives, so late that an append which it does not cover is taken for lost.
@@ -113,63 +113,63 @@ pub(super) enum Event {
     },
 }
 
-impl Event {
+impl ExploredEvent {
     /// The time at which it happens: far enough after [`NOW`] for its own timer, and not for any other.
     pub(super) fn at(self, settings: &Settings) -> Instant {
         let config = settings.config(crate::NodeId(1));
         match self {
-            Event::DeliverLate(_) => NOW + config.heartbeat_interval / 10,
-            Event::HeartbeatDue => NOW + config.heartbeat_interval,
-            Event::QuiesceDue => NOW + config.quiesce_after.unwrap_or_default(),
-            Event::LeaseExpires => NOW + config.election_timeout,
+            ExploredEvent::DeliverLate(_) => NOW + config.heartbeat_interval / 10,
+            ExploredEvent::HeartbeatDue => NOW + config.heartbeat_interval,
+            ExploredEvent::QuiesceDue => NOW + config.quiesce_after.unwrap_or_default(),
+            ExploredEvent::LeaseExpires => NOW + config.election_timeout,
             // After a shorter time, a leader takes itself for paused, and gives the others more time to answer.
-            Event::QuorumLost | Event::ElectionTimeout => NOW + config.election_timeout * 2,
-            Event::ElectionTimeoutStalled | Event::WriteStalled => NOW + WRITE_STALL,
+            ExploredEvent::QuorumLost | ExploredEvent::ElectionTimeout => NOW + config.election_timeout * 2,
+            ExploredEvent::ElectionTimeoutStalled | ExploredEvent::WriteStalled => NOW + WRITE_STALL,
             _ => NOW,
         }
     }
 
     /// Whether it is part of the history, even if it changes nothing else.
     pub(super) fn is_remembered(self) -> bool {
-        matches!(self, Event::Crash { .. } | Event::LinkReset(_) | Event::Dies)
+        matches!(self, ExploredEvent::Crash { .. } | ExploredEvent::LinkReset(_) | ExploredEvent::Dies)
     }
 
     /// The message that is delivered, if one is.
     pub(super) fn message(self) -> Option<MessageId> {
         match self {
-            Event::Deliver(id) | Event::DeliverLate(id) => Some(id),
+            ExploredEvent::Deliver(id) | ExploredEvent::DeliverLate(id) => Some(id),
             _ => None,
         }
     }
 }
 
-impl fmt::Display for Event {
+impl fmt::Display for ExploredEvent {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Event::Deliver(_) => f.write_str("receives"),
-            Event::DeliverLate(_) => f.write_str("receives, late,"),
-            Event::ElectionTimeout => f.write_str("election timer runs out"),
-            Event::ElectionTimeoutStalled => f.write_str("election timer runs out, and its disk hangs"),
-            Event::LeaseExpires => f.write_str("has not heard the leader for an election timeout"),
-            Event::HeartbeatDue => f.write_str("heartbeat is due"),
-            Event::QuiesceDue => f.write_str("nothing has happened for long"),
-            Event::LinkReset(peer) => write!(f, "hears that its link to n{peer} was lost"),
-            Event::Dies => f.write_str("dies for good"),
-            Event::QuorumLost => f.write_str("has not heard a majority for an election timeout"),
-            Event::WriteStalled => f.write_str("disk hangs"),
-            Event::Persisted(1) => f.write_str("its oldest write is durable"),
-            Event::Persisted(n) => write!(f, "its oldest {n} writes are durable"),
-            Event::Propose => f.write_str("a client proposes a command"),
-            Event::Change => f.write_str("begins to change the membership"),
-            Event::Read => f.write_str("a client asks to read"),
-            Event::Fetched => f.write_str("entries are read from its disk"),
-            Event::Compact => f.write_str("its state machine keeps what it has, and the log is compacted"),
-            Event::Restored => f.write_str("its state machine has taken over the snapshot"),
-            Event::TransferFails(to) => write!(f, "hears that its snapshot did not reach n{to}"),
-            Event::Crash { kept, torn: None } => {
+            ExploredEvent::Deliver(_) => f.write_str("receives"),
+            ExploredEvent::DeliverLate(_) => f.write_str("receives, late,"),
+            ExploredEvent::ElectionTimeout => f.write_str("election timer runs out"),
+            ExploredEvent::ElectionTimeoutStalled => f.write_str("election timer runs out, and its disk hangs"),
+            ExploredEvent::LeaseExpires => f.write_str("has not heard the leader for an election timeout"),
+            ExploredEvent::HeartbeatDue => f.write_str("heartbeat is due"),
+            ExploredEvent::QuiesceDue => f.write_str("nothing has happened for long"),
+            ExploredEvent::LinkReset(peer) => write!(f, "hears that its link to n{peer} was lost"),
+            ExploredEvent::Dies => f.write_str("dies for good"),
+            ExploredEvent::QuorumLost => f.write_str("has not heard a majority for an election timeout"),
+            ExploredEvent::WriteStalled => f.write_str("disk hangs"),
+            ExploredEvent::Persisted(1) => f.write_str("its oldest write is durable"),
+            ExploredEvent::Persisted(n) => write!(f, "its oldest {n} writes are durable"),
+            ExploredEvent::Propose => f.write_str("a client proposes a command"),
+            ExploredEvent::Change => f.write_str("begins to change the membership"),
+            ExploredEvent::Read => f.write_str("a client asks to read"),
+            ExploredEvent::Fetched => f.write_str("entries are read from its disk"),
+            ExploredEvent::Compact => f.write_str("its state machine keeps what it has, and the log is compacted"),
+            ExploredEvent::Restored => f.write_str("its state machine has taken over the snapshot"),
+            ExploredEvent::TransferFails(to) => write!(f, "hears that its snapshot did not reach n{to}"),
+            ExploredEvent::Crash { kept, torn: None } => {
                 write!(f, "crashes and restarts; {kept} of the pending writes are kept")
             }
-            Event::Crash { kept, torn: Some(torn) } => {
+            ExploredEvent::Crash { kept, torn: Some(torn) } => {
                 write!(
                     f,
                     "crashes and restarts; {kept} of the pending writes are kept, and the next with {torn} entries"

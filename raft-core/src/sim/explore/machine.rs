@@ -10,7 +10,7 @@ use crate::types::{LogId, LogIndex, Restore, Segment, SnapshotId, SnapshotMeta};
 ///
 /// Only the saved part of that list is here. Entries that were applied since are in the log.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Machine {
+pub(super) struct EntryList {
     /// The saved state: the entries from index 1 on, in segments of one. Durable.
     kept: Vec<Segment>,
     /// Snapshots that have come in this life and may still be asked for, in the order in which they came.
@@ -19,7 +19,7 @@ pub(super) struct Machine {
     taking_over: Option<Restore>,
 }
 
-impl Machine {
+impl EntryList {
     /// The entries of its saved state, as segments of one.
     pub(super) fn kept(&self) -> &[Segment] {
         &self.kept
@@ -123,7 +123,7 @@ impl Machine {
     /// Feeds all of it into `hasher`.
     pub(super) fn fingerprint(&self, hasher: &mut impl std::hash::Hasher) {
         // Names every field, so that a new one has to be thought of here.
-        let Machine { kept, received, taking_over } = self;
+        let EntryList { kept, received, taking_over } = self;
         std::hash::Hash::hash(&(kept, received, taking_over), hasher);
     }
 }

@@ -41,7 +41,7 @@ mod situations;
 mod story;
 mod world;
 
-pub use search::{Limits, Progress, Report, Violation, explore};
+pub use search::{Counterexample, Limits, Progress, Report, explore};
 pub use settings::{Settings, suite};
 pub use situations::{Situation, Situations};
 

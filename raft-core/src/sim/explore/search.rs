@@ -3,7 +3,7 @@
 use std::hash::{BuildHasherDefault, DefaultHasher, Hash, Hasher};
 use std::ops::ControlFlow;
 
-use super::event::Event;
+use super::event::ExploredEvent;
 use super::settings::Settings;
 use super::situations::{Situation, Situations};
 use super::story;
@@ -51,12 +51,12 @@ pub struct Report {
     /// The situations that it met.
     pub situations: Situations,
     /// What went wrong, if anything did.
-    pub violation: Option<Violation>,
+    pub violation: Option<Counterexample>,
 }
 
 /// A broken property, and the shortest way to it.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Violation {
+pub struct Counterexample {
     /// Which property is broken, and how.
     pub what: String,
     /// Steps from the start.
@@ -70,7 +70,7 @@ pub struct Violation {
 struct Origin {
     from: u32,
     server: u8,
-    event: Event,
+    event: ExploredEvent,
 }
 
 /// A hasher that takes a fingerprint as it is, because that is a hash already.
@@ -152,7 +152,7 @@ pub fn explore(
         leaders: 0,
         situations: Situations::default(),
     };
-    search.enter(&start, Origin { from: 0, server: 0, event: Event::ElectionTimeout });
+    search.enter(&start, Origin { from: 0, server: 0, event: ExploredEvent::ElectionTimeout });
     let mut violation = None;
     while search.next.states > 0 && search.progress.depth < limits.depth {
         let level = std::mem::take(&mut search.next);
@@ -221,7 +221,7 @@ impl Search {
     }
 
     /// The way to a violation, from the start.
-    fn tell(&self, settings: &Settings, start: &[u32], last: Origin, what: String) -> Violation {
+    fn tell(&self, settings: &Settings, start: &[u32], last: Origin, what: String) -> Counterexample {
         let mut way = vec![(usize::from(last.server), last.event)];
         let mut at = last.from;
         while at != 0 {
@@ -232,6 +232,6 @@ impl Search {
         way.reverse();
         let depth = way.len() as u32;
         let script = story::tell(settings, &self.world, start, &way);
-        Violation { what, depth, script }
+        Counterexample { what, depth, script }
     }
 }

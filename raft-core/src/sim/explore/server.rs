@@ -2,8 +2,8 @@
 
 use std::hash::{DefaultHasher, Hasher};
 
-use super::event::{Arrived, Event, NOW, Sent, Snapshot};
-use super::machine::Machine;
+use super::event::{Arrived, Delivery, ExploredEvent, NOW, Snapshot};
+use super::machine::EntryList;
 use super::settings::Settings;
 use crate::raft::Raft;
 use crate::sim::disk::{Disk, Image};
@@ -19,7 +19,7 @@ use crate::types::{
 pub(super) struct Server {
     raft: Raft,
     disk: Disk,
-    machine: Machine,
+    machine: EntryList,
     /// What the core has asked the disk for.
     fetches: Vec<Fetch>,
     /// Number of restarts; always 0 unless groups sleep. It is the seed of the core, so that each life begins with
@@ -30,7 +30,7 @@ pub(super) struct Server {
 /// The effects of a step outside the server.
 #[derive(Debug, Default)]
 pub(super) struct Effects {
-    pub(super) messages: Vec<Sent>,
+    pub(super) messages: Vec<Delivery>,
     /// It has become the leader of this term.
     pub(super) led: Option<Term>,
     pub(super) read_asked: Option<ReadId>,
@@ -59,7 +59,7 @@ impl Server {
             disk.accept(Write { seq: WriteSeq(1), hard_state, log_start: None, truncate_from: None, entries })?;
             disk.complete(WriteSeq(1))?;
         }
-        let mut machine = Machine::default();
+        let mut machine = EntryList::default();
         let forgotten = settings.forgotten.get(id.0 as usize - 1).copied().unwrap_or(0);
         if forgotten > 0 {
             let last = disk.live().id_at(LogIndex(forgotten)).ok_or("what is forgotten was never there")?;
@@ -76,41 +76,41 @@ impl Server {
     }
 
     /// Everything that can happen to it, except messages.
-    pub(super) fn events(&self, settings: &Settings) -> Vec<Event> {
+    pub(super) fn events(&self, settings: &Settings) -> Vec<ExploredEvent> {
         let status = self.raft.status();
         let pending = self.disk.pending().len();
-        let mut events: Vec<Event> = (1..=pending as u8).map(Event::Persisted).collect();
+        let mut events: Vec<ExploredEvent> = (1..=pending as u8).map(ExploredEvent::Persisted).collect();
         let busy = pending > 0;
         if status.role == Role::Leader {
-            events.extend([Event::HeartbeatDue, Event::Propose]);
-            events.extend((settings.quiesces && !status.quiesced).then_some(Event::QuiesceDue));
+            events.extend([ExploredEvent::HeartbeatDue, ExploredEvent::Propose]);
+            events.extend((settings.quiesces && !status.quiesced).then_some(ExploredEvent::QuiesceDue));
             let accepts = |change| self.raft.clone().change_membership(NOW, change).is_ok();
-            events.extend(settings.change.as_ref().is_some_and(accepts).then_some(Event::Change));
-            events.extend(settings.check_quorum.then_some(Event::QuorumLost));
-            events.extend((busy && !settings.check_quorum).then_some(Event::WriteStalled));
-            events.extend(self.raft.transfers().map(|(to, _)| Event::TransferFails(to.0 as u8)));
+            events.extend(settings.change.as_ref().is_some_and(accepts).then_some(ExploredEvent::Change));
+            events.extend(settings.check_quorum.then_some(ExploredEvent::QuorumLost));
+            events.extend((busy && !settings.check_quorum).then_some(ExploredEvent::WriteStalled));
+            events.extend(self.raft.transfers().map(|(to, _)| ExploredEvent::TransferFails(to.0 as u8)));
         } else {
             if status.current_term < settings.last_term() {
-                events.push(Event::ElectionTimeout);
-                events.extend(busy.then_some(Event::ElectionTimeoutStalled));
+                events.push(ExploredEvent::ElectionTimeout);
+                events.extend(busy.then_some(ExploredEvent::ElectionTimeoutStalled));
             }
-            events.extend(self.raft.protects_leader().then_some(Event::LeaseExpires));
+            events.extend(self.raft.protects_leader().then_some(ExploredEvent::LeaseExpires));
         }
         let takes_reads = self.raft.leader().is_some() && self.raft.is_leader() != settings.followers_read;
-        events.extend((takes_reads && self.raft.reads_asked() < settings.reads).then_some(Event::Read));
-        events.extend((!self.fetches.is_empty()).then_some(Event::Fetched));
-        events.extend((status.applied_index > self.machine.last().index).then_some(Event::Compact));
-        events.extend(self.machine.is_taking_over().then_some(Event::Restored));
+        events.extend((takes_reads && self.raft.reads_asked() < settings.reads).then_some(ExploredEvent::Read));
+        events.extend((!self.fetches.is_empty()).then_some(ExploredEvent::Fetched));
+        events.extend((status.applied_index > self.machine.last().index).then_some(ExploredEvent::Compact));
+        events.extend(self.machine.is_taking_over().then_some(ExploredEvent::Restored));
         if settings.quiesces {
             let others = (1..=settings.servers as u8).filter(|other| u64::from(*other) != status.id.0);
-            events.extend(others.map(Event::LinkReset));
-            events.push(Event::Dies);
+            events.extend(others.map(ExploredEvent::LinkReset));
+            events.push(ExploredEvent::Dies);
         }
         if settings.crashes > 0 {
-            events.push(Event::Crash { kept: pending as u8, torn: None });
+            events.push(ExploredEvent::Crash { kept: pending as u8, torn: None });
             for (kept, write) in (0..).zip(self.disk.pending()) {
-                events.push(Event::Crash { kept, torn: None });
-                let torn = (0..write.entries.len() as u8).map(|torn| Event::Crash { kept, torn: Some(torn) });
+                events.push(ExploredEvent::Crash { kept, torn: None });
+                let torn = (0..write.entries.len() as u8).map(|torn| ExploredEvent::Crash { kept, torn: Some(torn) });
                 events.extend(torn);
             }
         }
@@ -125,15 +125,15 @@ impl Server {
     pub(super) fn step(
         &self,
         settings: &Settings,
-        event: Event,
-        message: Option<&Sent>,
+        event: ExploredEvent,
+        message: Option<&Delivery>,
     ) -> Result<Option<(Server, Effects)>, String> {
         let before = self.raft.status();
         let mut next = self.clone();
         let mut effects = Effects::default();
         let at = event.at(settings);
         match event {
-            Event::Crash { kept, torn } => {
+            ExploredEvent::Crash { kept, torn } => {
                 next.disk.crash_keeping(kept.into(), torn.map(usize::from))?;
                 next.fetches.clear();
                 next.machine.crash();
@@ -141,51 +141,51 @@ impl Server {
                 next.life += u64::from(settings.quiesces);
                 next.raft = start(settings, before.id, &next.disk, applied, next.life)?;
             }
-            Event::Persisted(writes) => {
+            ExploredEvent::Persisted(writes) => {
                 let seq = next.disk.pending().nth(usize::from(writes) - 1).map(|write| write.seq);
                 let seq = seq.ok_or("no such write")?;
                 next.disk.complete(seq)?;
                 next.raft.step(at, Input::Persisted(seq));
             }
-            Event::Propose => {
+            ExploredEvent::Propose => {
                 // The command names its proposer, so that entries of two leaders of one term would differ.
                 let command = [before.id.0 as u8];
                 next.raft.propose(at, &[command]).map_err(|error| error.to_string())?;
             }
-            Event::Change => {
+            ExploredEvent::Change => {
                 let change = settings.change.as_ref().ok_or("no such change")?;
                 next.raft.change_membership(at, change).map_err(|error| error.to_string())?;
             }
-            Event::Read => {
+            ExploredEvent::Read => {
                 effects.read_asked = Some(next.raft.read_index(at).map_err(|error| error.to_string())?);
             }
-            Event::Fetched => {
+            ExploredEvent::Fetched => {
                 let fetch = next.fetches.remove(0);
                 let entries = next.disk.read(&fetch);
                 next.raft.step(at, Input::Fetched { id: fetch.id, entries });
             }
-            Event::Compact => next.compact()?,
-            Event::LinkReset(peer) => next.raft.step(at, Input::LinkReset(NodeId(peer.into()))),
-            Event::Dies => return Ok(Some((next, effects))),
-            Event::Restored => {
+            ExploredEvent::Compact => next.compact()?,
+            ExploredEvent::LinkReset(peer) => next.raft.step(at, Input::LinkReset(NodeId(peer.into()))),
+            ExploredEvent::Dies => return Ok(Some((next, effects))),
+            ExploredEvent::Restored => {
                 let id = next.machine.finish(&mut next.disk)?;
                 next.raft.step(at, Input::Restored(id));
             }
-            Event::TransferFails(to) => {
+            ExploredEvent::TransferFails(to) => {
                 let to = NodeId(to.into());
                 let epoch = next.raft.transfers().find(|(peer, _)| *peer == to).ok_or("sends it no snapshot")?.1;
                 next.raft.step(at, Input::SnapshotSent { to, epoch, last: None });
             }
-            Event::Deliver(id) | Event::DeliverLate(id) => {
+            ExploredEvent::Deliver(id) | ExploredEvent::DeliverLate(id) => {
                 next.receive(at, SnapshotId(id.into()), message.ok_or("no such message")?, &mut effects);
             }
-            Event::ElectionTimeout
-            | Event::ElectionTimeoutStalled
-            | Event::LeaseExpires
-            | Event::HeartbeatDue
-            | Event::QuiesceDue
-            | Event::QuorumLost
-            | Event::WriteStalled => next.raft.step(at, Input::Wake),
+            ExploredEvent::ElectionTimeout
+            | ExploredEvent::ElectionTimeoutStalled
+            | ExploredEvent::LeaseExpires
+            | ExploredEvent::HeartbeatDue
+            | ExploredEvent::QuiesceDue
+            | ExploredEvent::QuorumLost
+            | ExploredEvent::WriteStalled => next.raft.step(at, Input::Wake),
         }
         next.carry_out(settings, before.commit_index, &mut effects)?;
         next.machine.forget_unwanted();
@@ -209,17 +209,17 @@ impl Server {
     }
 
     /// A message arrives. If it is a snapshot, it gets the id `id`.
-    fn receive(&mut self, at: Instant, id: SnapshotId, sent: &Sent, effects: &mut Effects) {
+    fn receive(&mut self, at: Instant, id: SnapshotId, sent: &Delivery, effects: &mut Effects) {
         match sent {
-            Sent::Message(message) => self.raft.step(at, Input::Message(message.clone())),
-            Sent::Snapshot(snapshot) => {
+            Delivery::Message(message) => self.raft.step(at, Input::Message(message.clone())),
+            Delivery::Snapshot(snapshot) => {
                 let Snapshot { from, to, term, epoch, ref meta, state: _ } = *snapshot;
                 self.machine.receive(id, snapshot);
                 self.raft
                     .step(at, Input::SnapshotReceived(SnapshotReceived { from, term, epoch, meta: meta.clone(), id }));
-                effects.messages.push(Sent::Arrived(Arrived { from: to, to: from, term, epoch, last: meta.last }));
+                effects.messages.push(Delivery::Arrived(Arrived { from: to, to: from, term, epoch, last: meta.last }));
             }
-            Sent::Arrived(Arrived { from, epoch, last, .. }) => {
+            Delivery::Arrived(Arrived { from, epoch, last, .. }) => {
                 self.raft.step(at, Input::SnapshotSent { to: *from, epoch: *epoch, last: Some(*last) });
             }
         }
@@ -260,10 +260,10 @@ impl Server {
                     // This field changes nothing for the receiver, so it must not tell messages apart.
                     heartbeat.needed_after = LogIndex::ZERO;
                 }
-                effects.messages.push(Sent::Message(message));
+                effects.messages.push(Delivery::Message(message));
             }
             for wanted in snapshots {
-                effects.messages.push(Sent::Snapshot(self.snapshot_for(wanted)?));
+                effects.messages.push(Delivery::Snapshot(self.snapshot_for(wanted)?));
             }
             if let Some(seq) = written.filter(|_| settings.prompt_disks) {
                 self.disk.complete(seq)?;
@@ -348,7 +348,7 @@ impl Server {
     }
 
     /// Checks that the core agrees with its disk, and has taken nothing back.
-    fn check(&self, before: &Status, event: Event) -> Result<(), String> {
+    fn check(&self, before: &Status, event: ExploredEvent) -> Result<(), String> {
         let now = self.raft.status();
         let (live, durable) = (self.disk.live(), self.disk.durable());
         let hard_state = HardState { current_term: now.current_term, voted_for: now.voted_for };
@@ -367,7 +367,7 @@ impl Server {
         if idle && now.applied_index != appliable {
             return Err(format!("does not apply what is committed and durable: {now:?}"));
         }
-        if matches!(event, Event::Crash { .. }) {
+        if matches!(event, ExploredEvent::Crash { .. }) {
             return Ok(());
         }
         let revoked =

@@ -1,13 +1,13 @@
 //! Describes a series of steps, for people.
 
-use super::event::{Event, Sent};
+use super::event::{Delivery, ExploredEvent};
 use super::server::{Effects, Server};
 use super::settings::Settings;
 use super::world::World;
 use crate::types::{Entries, Envelope, Message, Write};
 
 /// Repeats the steps of `way` and describes them, with one line for each event and for each of its effects.
-pub(super) fn tell(settings: &Settings, world: &World, start: &[u32], way: &[(usize, Event)]) -> Vec<String> {
+pub(super) fn tell(settings: &Settings, world: &World, start: &[u32], way: &[(usize, ExploredEvent)]) -> Vec<String> {
     let mut lines = Vec::new();
     let mut servers: Vec<Server> = (0..settings.servers).map(|at| world.server(start, at).clone()).collect();
     for (number, (at, event)) in (1..).zip(way) {
@@ -47,11 +47,13 @@ fn consequences(effects: &Effects) -> Vec<String> {
 }
 
 /// What is on its way, in a few words.
-fn sent(sent: &Sent) -> String {
+fn sent(sent: &Delivery) -> String {
     match sent {
-        Sent::Message(envelope) => words(envelope),
-        Sent::Snapshot(s) => format!("{:?}->{:?} {:?} snapshot up to {}", s.from, s.to, s.term, s.meta.last),
-        Sent::Arrived(a) => format!("{:?}->{:?} {:?} the snapshot up to {} has arrived", a.from, a.to, a.term, a.last),
+        Delivery::Message(envelope) => words(envelope),
+        Delivery::Snapshot(s) => format!("{:?}->{:?} {:?} snapshot up to {}", s.from, s.to, s.term, s.meta.last),
+        Delivery::Arrived(a) => {
+            format!("{:?}->{:?} {:?} the snapshot up to {} has arrived", a.from, a.to, a.term, a.last)
+        }
     }
 }
 

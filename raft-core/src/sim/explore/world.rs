@@ -6,7 +6,7 @@
 use std::hash::{BuildHasherDefault, DefaultHasher};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
-use super::event::{Event, MessageId, Sent};
+use super::event::{Delivery, ExploredEvent, MessageId};
 use super::history::{History, View, judge};
 use super::server::{Effects, Server};
 use super::settings::Settings;
@@ -96,13 +96,13 @@ pub(super) struct World {
     servers: Vec<Known>,
     /// The number of each state of a server, by its fingerprint.
     numbers: Map<u64, u32>,
-    messages: Numbered<Sent>,
+    messages: Numbered<Delivery>,
     /// For each message: see [`last_term`].
     last_terms: Vec<Option<Term>>,
     histories: Numbered<History>,
     views: Numbered<View>,
     contents: Numbered<Vec<u8>>,
-    memo: Map<(u32, Event), u32>,
+    memo: Map<(u32, ExploredEvent), u32>,
     transitions: Vec<Transition>,
     /// Situations that were met in steps.
     pub(super) situations: Situations,
@@ -114,7 +114,7 @@ struct Known {
     server: Server,
     term: Term,
     view: u32,
-    events: Box<[Event]>,
+    events: Box<[ExploredEvent]>,
 }
 
 impl World {
@@ -150,7 +150,7 @@ impl World {
     fn elect(&mut self, state: &mut Words) -> Result<(), String> {
         let (mut events, mut next) = (Vec::new(), Words::new());
         let mut delivered = std::collections::BTreeSet::new();
-        let mut due = Some((0, Event::ElectionTimeout));
+        let mut due = Some((0, ExploredEvent::ElectionTimeout));
         while let Some((at, event)) = due {
             delivered.extend(event.message());
             match self.successor(state, at, event, &mut next)? {
@@ -160,8 +160,8 @@ impl World {
             }
             self.events(state, &mut events);
             due = events.iter().copied().find(|(_, event)| match event {
-                Event::Deliver(id) => !delivered.contains(id) && !self.is_snapshot(*id),
-                event => *event == Event::Persisted(1),
+                ExploredEvent::Deliver(id) => !delivered.contains(id) && !self.is_snapshot(*id),
+                event => *event == ExploredEvent::Persisted(1),
             });
         }
         let led = self.server(state, 0).status().role == Role::Leader;
@@ -192,12 +192,12 @@ impl World {
         (self.servers.len(), self.messages.all.len(), self.histories.all.len())
     }
 
-    pub(super) fn message(&self, id: MessageId) -> &Sent {
+    pub(super) fn message(&self, id: MessageId) -> &Delivery {
         &self.messages.all[id as usize]
     }
 
     fn is_snapshot(&self, id: MessageId) -> bool {
-        matches!(self.message(id), Sent::Snapshot(_))
+        matches!(self.message(id), Delivery::Snapshot(_))
     }
 
     pub(super) fn server(&self, state: &[u32], at: usize) -> &Server {
@@ -231,19 +231,19 @@ impl World {
     }
 
     /// Everything that can happen in `state`: to which server, by position, and what.
-    pub(super) fn events(&self, state: &[u32], events: &mut Vec<(usize, Event)>) {
+    pub(super) fn events(&self, state: &[u32], events: &mut Vec<(usize, ExploredEvent)>) {
         events.clear();
         let history = self.history(state);
         let dead = |at: usize| history.dead.contains(&NodeId(at as u64 + 1));
         for (at, server) in state[..self.settings.servers].iter().enumerate().filter(|(at, _)| !dead(*at)) {
             let own = self.servers[*server as usize].events.iter().filter(|event| match event {
-                Event::Crash { .. } => history.crashes < self.settings.crashes,
-                Event::Propose => history.commands < self.settings.commands,
-                Event::Change => !history.changed,
-                Event::Compact => history.compactions < self.settings.compactions,
-                Event::Read => history.reads_asked < self.settings.reads,
-                Event::Dies => (history.dead.len() as u64) < self.settings.deaths,
-                Event::LinkReset(peer) => {
+                ExploredEvent::Crash { .. } => history.crashes < self.settings.crashes,
+                ExploredEvent::Propose => history.commands < self.settings.commands,
+                ExploredEvent::Change => !history.changed,
+                ExploredEvent::Compact => history.compactions < self.settings.compactions,
+                ExploredEvent::Read => history.reads_asked < self.settings.reads,
+                ExploredEvent::Dies => (history.dead.len() as u64) < self.settings.deaths,
+                ExploredEvent::LinkReset(peer) => {
                     let reset = (NodeId(at as u64 + 1), NodeId((*peer).into()));
                     history.unheard.contains(&reset) || history.resets < self.settings.resets
                 }
@@ -257,9 +257,9 @@ impl World {
             if dead(at) {
                 continue;
             }
-            events.push((at, Event::Deliver(*id)));
-            if matches!(sent, Sent::Message(Envelope { body: Message::HeartbeatReply(_), .. })) {
-                events.push((at, Event::DeliverLate(*id)));
+            events.push((at, ExploredEvent::Deliver(*id)));
+            if matches!(sent, Delivery::Message(Envelope { body: Message::HeartbeatReply(_), .. })) {
+                events.push((at, ExploredEvent::DeliverLate(*id)));
             }
         }
     }
@@ -273,7 +273,7 @@ impl World {
         &mut self,
         state: &[u32],
         at: usize,
-        event: Event,
+        event: ExploredEvent,
         next: &mut Words,
     ) -> Result<Option<Step>, String> {
         let number = self.transition(state[at], event)?;
@@ -288,18 +288,19 @@ impl World {
         next.extend_from_slice(&state[..=servers]);
         next[at] = server;
         let gone = event.message().filter(|_| !self.settings.repeats);
-        let crashed = matches!(event, Event::Crash { .. });
+        let crashed = matches!(event, ExploredEvent::Crash { .. });
         // The news that a snapshot has arrived is for the process that sent it, so a crash of that process loses it.
         let over =
-            |id| crashed && matches!(self.message(id), Sent::Arrived(arrived) if arrived.to.0 as usize == at + 1);
+            |id| crashed && matches!(self.message(id), Delivery::Arrived(arrived) if arrived.to.0 as usize == at + 1);
         let old = state[servers + 1..].iter().copied().filter(|id| Some(*id) != gone && !over(*id));
         merge(old, messages, next);
-        let own = event.is_remembered() || matches!(event, Event::Propose | Event::Change | Event::Compact);
+        let own = event.is_remembered()
+            || matches!(event, ExploredEvent::Propose | ExploredEvent::Change | ExploredEvent::Compact);
         if news.is_some() || own {
             let mut history = self.history(state).clone();
             match event {
-                Event::Dies => history.died(NodeId(at as u64 + 1), servers),
-                Event::LinkReset(peer) => history.link_reset(NodeId(at as u64 + 1), NodeId(peer.into())),
+                ExploredEvent::Dies => history.died(NodeId(at as u64 + 1), servers),
+                ExploredEvent::LinkReset(peer) => history.link_reset(NodeId(at as u64 + 1), NodeId(peer.into())),
                 _ => {}
             }
             let orphaned = history.leaders.last().is_some_and(|(_, leader)| history.dead.contains(leader));
@@ -322,7 +323,7 @@ impl World {
             let id = state[at];
             let server = state[self.message(id).to().0 as usize - 1];
             let over = self.last_terms[id as usize].is_some_and(|last| self.servers[server as usize].term > last);
-            let number = if over { Some(self.transition(server, Event::Deliver(id))?) } else { None };
+            let number = if over { Some(self.transition(server, ExploredEvent::Deliver(id))?) } else { None };
             if !number.is_some_and(|number| matches!(self.transitions[number as usize], Transition::Nothing)) {
                 state[kept] = id;
                 kept += 1;
@@ -349,7 +350,7 @@ impl World {
     }
 
     /// The number of the transition that `event` causes in a server; computed only the first time.
-    fn transition(&mut self, server: u32, event: Event) -> Result<u32, String> {
+    fn transition(&mut self, server: u32, event: ExploredEvent) -> Result<u32, String> {
         if let Some(known) = self.memo.get(&(server, event)) {
             return Ok(*known);
         }
@@ -360,7 +361,7 @@ impl World {
         Ok(number)
     }
 
-    fn find_out(&mut self, number: u32, event: Event) -> Result<Transition, String> {
+    fn find_out(&mut self, number: u32, event: ExploredEvent) -> Result<Transition, String> {
         let Some((server, effects)) = self.step(&self.servers[number as usize].server, event)? else {
             return Ok(Transition::Beyond);
         };
@@ -391,7 +392,7 @@ impl World {
     }
 
     /// A step of the real core. A panic in there counts as a violation.
-    pub(super) fn step(&self, server: &Server, event: Event) -> Result<Option<(Server, Effects)>, String> {
+    pub(super) fn step(&self, server: &Server, event: ExploredEvent) -> Result<Option<(Server, Effects)>, String> {
         let message = event.message().map(|id| self.message(id));
         let stepped = catch_unwind(AssertUnwindSafe(|| server.step(&self.settings, event, message)));
         let outcome = stepped.unwrap_or_else(|panic| {
@@ -459,7 +460,7 @@ impl World {
 fn count(
     met: &mut Situations,
     settings: &Settings,
-    event: Event,
+    event: ExploredEvent,
     (before, after): (&Server, &Server),
     effects: &Effects,
 ) {
@@ -467,7 +468,7 @@ fn count(
     met.add(Situation::Truncated, effects.events.iter().filter(truncated).count() as u64);
     let served = |outcome: &&ReadOutcome| matches!(outcome, ReadOutcome::Ready { .. });
     met.add(Situation::ReadServed, effects.reads.iter().filter(served).count() as u64);
-    if let Event::Crash { kept, .. } = event {
+    if let ExploredEvent::Crash { kept, .. } = event {
         let pending = before.pending();
         met.saw(Situation::WriteLost, usize::from(kept) < pending);
         met.saw(Situation::WriteKept, kept > 0);
@@ -476,8 +477,8 @@ fn count(
         Situation::ChangeCompleted,
         settings.change.is_some() && after.has_changed(settings) && !before.has_changed(settings),
     );
-    met.saw(Situation::Compacted, event == Event::Compact);
-    met.saw(Situation::Installed, event == Event::Restored);
+    met.saw(Situation::Compacted, event == ExploredEvent::Compact);
+    met.saw(Situation::Installed, event == ExploredEvent::Restored);
 }
 
 /// Where an event leads.
@@ -496,15 +497,15 @@ impl News {
     }
 }
 
-fn add_news(history: &mut History, view: &View, event: Event, news: Option<&News>) -> Result<(), String> {
+fn add_news(history: &mut History, view: &View, event: ExploredEvent, news: Option<&News>) -> Result<(), String> {
     let id = view.id;
-    if let Event::Crash { .. } = event {
+    if let ExploredEvent::Crash { .. } = event {
         history.crashes += 1;
         history.read_lost(id, None);
     }
-    history.commands += u64::from(event == Event::Propose);
-    history.changed |= event == Event::Change;
-    history.compactions += u64::from(event == Event::Compact);
+    history.commands += u64::from(event == ExploredEvent::Propose);
+    history.changed |= event == ExploredEvent::Change;
+    history.compactions += u64::from(event == ExploredEvent::Compact);
     let Some(News { led, votes, commits, read_asked, reads }) = news else { return Ok(()) };
     for (term, candidate) in votes {
         history.voted(id, *term, *candidate)?;
@@ -530,11 +531,11 @@ fn add_news(history: &mut History, view: &View, event: Event, news: Option<&News
 
 /// The last term of its receiver in which a message can do anything; `None` if there is no such limit, because the
 /// receiver answers in any term.
-fn last_term(sent: &Sent) -> Option<Term> {
+fn last_term(sent: &Delivery) -> Option<Term> {
     let envelope = match sent {
-        Sent::Message(envelope) => envelope,
-        Sent::Snapshot(snapshot) => return Some(snapshot.term),
-        Sent::Arrived(arrived) => return Some(arrived.term),
+        Delivery::Message(envelope) => envelope,
+        Delivery::Snapshot(snapshot) => return Some(snapshot.term),
+        Delivery::Arrived(arrived) => return Some(arrived.term),
     };
     match &envelope.body {
         // A pre-vote for term t is requested in term t - 1.
@@ -552,8 +553,8 @@ fn last_term(sent: &Sent) -> Option<Term> {
 }
 
 /// The vote of its sender that a message shows, if any: term and candidate.
-fn vote(sent: &Sent) -> Option<(Term, NodeId)> {
-    let Sent::Message(envelope) = sent else { return None };
+fn vote(sent: &Delivery) -> Option<(Term, NodeId)> {
+    let Delivery::Message(envelope) = sent else { return None };
     match &envelope.body {
         Message::RequestVote(_) => Some((envelope.term, envelope.from)),
         Message::RequestVoteReply(reply) if reply.granted => Some((reply.election, envelope.to)),

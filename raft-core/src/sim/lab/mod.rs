@@ -124,7 +124,7 @@ impl Variant {
 
 /// The result of a run.
 #[derive(Clone, Debug)]
-pub struct Report {
+pub struct LabReport {
     /// Why it failed, if it did.
     pub failure: Option<Failure>,
     /// Its duration and traffic.
@@ -224,7 +224,7 @@ pub fn find(name: &str) -> Option<&'static LabTest> {
 const LIMIT: Duration = Duration::from_mins(2);
 
 /// Runs one test with one seed.
-pub fn run(test: &LabTest, seed: u64, tracer: Option<Tracer>) -> Report {
+pub fn run(test: &LabTest, seed: u64, tracer: Option<Tracer>) -> LabReport {
     let variant = Variant::of(seed);
     let options = Options {
         servers: test.servers,
@@ -266,7 +266,7 @@ pub fn run(test: &LabTest, seed: u64, tracer: Option<Tracer>) -> Report {
         bytes: traffic.bytes,
         entries: record.borrow().highest().max(service.highest()),
     };
-    Report { failure, figures, installed, undecided: service.undecided() }
+    LabReport { failure, figures, installed, undecided: service.undecided() }
 }
 
 /// Ten heartbeats a second, and elections well within the five seconds that the tests allow. Without no-ops, so that

@@ -4,14 +4,14 @@ use std::time::Duration;
 
 use super::client::Answer;
 use super::greeting::is_answer;
-use super::server::{Answers, Item, Job, Outbox, told};
+use super::server::{Answers, ApplyJob, Item, ServerOutbox, told};
 use super::sometimes::{DiskSituation, Situation};
 use super::workload::Workload;
-use super::world::{Event, World};
+use super::world::{SwarmEvent, SwarmWorld};
 use crate::sim::cluster::{id_of, index_of};
 use crate::types::{Envelope, Fetch, HardState, Input, Instant, Message, StepDownReason, WakeReason, Write, WriteSeq};
 
-impl<W: Workload> World<'_, W> {
+impl<W: Workload> SwarmWorld<'_, W> {
     /// A server processes its inbox. Then what its driver hands out is carried out, until there is nothing more.
     pub(super) fn pump(&mut self, i: usize) {
         let now = self.now();
@@ -42,7 +42,7 @@ impl<W: Workload> World<'_, W> {
         self.set_alarm(i);
     }
 
-    fn carry_out(&mut self, i: usize, outbox: Outbox, answers: &mut Answers) {
+    fn carry_out(&mut self, i: usize, outbox: ServerOutbox, answers: &mut Answers) {
         outbox.events.iter().for_each(|event| self.tells(i, event));
         outbox.writes.iter().for_each(|write| self.save(i, write));
         outbox.messages.into_iter().for_each(|envelope| self.send(i, envelope));
@@ -76,7 +76,7 @@ impl<W: Workload> World<'_, W> {
                 if self.handing_over.is_some_and(|(from, to)| term.0 == from.0 + 1 && to == id_of(i)) {
                     self.counts.saw(Situation::Transferred);
                 }
-                let sleepers = self.servers.iter().filter_map(super::server::Server::raft);
+                let sleepers = self.servers.iter().filter_map(super::server::SwarmServer::raft);
                 if sleepers.map(crate::Raft::status).any(|other| other.quiesced && other.role == crate::Role::Leader) {
                     self.counts.saw(Situation::SleeperDeposed);
                 }
@@ -115,7 +115,7 @@ impl<W: Workload> World<'_, W> {
     }
 
     fn count_sleepers(&mut self, i: usize) {
-        let sleeps = |server: &super::server::Server<W>| server.raft().is_none_or(|raft| raft.status().quiesced);
+        let sleeps = |server: &super::server::SwarmServer<W>| server.raft().is_none_or(|raft| raft.status().quiesced);
         let situation = match self.servers[i].leads() {
             true => Situation::LeaderSlept,
             false if self.servers.iter().all(sleeps) => Situation::AllSlept,
@@ -154,7 +154,7 @@ impl<W: Workload> World<'_, W> {
         if !healthy && self.mix.sync_hiccups > 0 && self.dice.chance(self.mix.sync_hiccups, 1000) {
             time *= 50;
         }
-        self.schedule.after(time, Event::Synced { server: i, life, seq });
+        self.schedule.after(time, SwarmEvent::Synced { server: i, life, seq });
     }
 
     /// A sync is done, unless the disk hangs; now what it covers survives a crash. The core hears of it, at once or a
@@ -171,7 +171,7 @@ impl<W: Workload> World<'_, W> {
         }
         if now < server.stalled_until {
             let until = server.stalled_until;
-            return self.schedule.at(until, Event::Synced { server: i, life, seq });
+            return self.schedule.at(until, SwarmEvent::Synced { server: i, life, seq });
         }
         self.aim_at_vote(i, seq);
         let server = &mut self.servers[i];
@@ -183,7 +183,7 @@ impl<W: Workload> World<'_, W> {
         self.sync(i);
         if self.dice.chance(1, 4) {
             let delay = self.dice.time(Duration::ZERO, Duration::from_millis(1));
-            self.schedule.after(delay, Event::Told { server: i, life, seq });
+            self.schedule.after(delay, SwarmEvent::Told { server: i, life, seq });
         } else {
             self.servers[i].inbox.push_back(Item::Input(Input::Persisted(seq)));
             self.ask_for_pump(i);
@@ -212,10 +212,10 @@ impl<W: Workload> World<'_, W> {
         }
         let sent = self.now();
         if let Some(at) = second {
-            self.schedule.at(at, Event::Message { server: to, envelope: envelope.clone(), greeting, sent });
+            self.schedule.at(at, SwarmEvent::Message { server: to, envelope: envelope.clone(), greeting, sent });
         }
         if let Some(at) = first {
-            self.schedule.at(at, Event::Message { server: to, envelope, greeting, sent });
+            self.schedule.at(at, SwarmEvent::Message { server: to, envelope, greeting, sent });
         }
     }
 
@@ -243,17 +243,17 @@ impl<W: Workload> World<'_, W> {
     }
 
     /// The state machine does its jobs one after the other, at once or after a while.
-    fn hand_to_state_machine(&mut self, i: usize, job: Job, answers: &mut Answers) {
+    fn hand_to_state_machine(&mut self, i: usize, job: ApplyJob, answers: &mut Answers) {
         let now = self.now();
         let mut time = Duration::ZERO;
         let mut flush = false;
         let mut bytes = 0;
-        if let Job::Query(readers) = &job
+        if let ApplyJob::Query(readers) = &job
             && !self.servers[i].leads()
         {
             self.counts.add(Situation::FollowerRead, readers.len() as u64);
         }
-        if let Job::Apply { entries, .. } = &job {
+        if let ApplyJob::Apply { entries, .. } = &job {
             for entry in entries.iter() {
                 let applied = self.checker.applied(id_of(i), entry.id());
                 self.check(applied);
@@ -266,7 +266,7 @@ impl<W: Workload> World<'_, W> {
             let server = &mut self.servers[i];
             server.handed = entries.last_index().unwrap_or(server.handed);
         }
-        if let Job::Restore(restore) = &job {
+        if let ApplyJob::Restore(restore) = &job {
             let server = &mut self.servers[i];
             (server.handed, server.restoring) = (restore.meta.last.index, true);
             let slowest = self.mix.compaction.map_or(Duration::ZERO, |policy| policy.restore);
@@ -290,7 +290,7 @@ impl<W: Workload> World<'_, W> {
             let life = server.life;
             server.jobs += 1;
             server.applying_until = server.applying_until.max(now) + time;
-            self.schedule.at(server.applying_until, Event::Worked { server: i, life, job });
+            self.schedule.at(server.applying_until, SwarmEvent::Worked { server: i, life, job });
         }
         if flush && self.mix.keeps_state {
             server.flushed = server.replica.clone();
@@ -298,7 +298,7 @@ impl<W: Workload> World<'_, W> {
         }
         if wake {
             let life = self.servers[i].life;
-            self.schedule.after(Duration::from_micros(10), Event::Pump { server: i, life });
+            self.schedule.after(Duration::from_micros(10), SwarmEvent::Pump { server: i, life });
         }
     }
 
@@ -309,7 +309,7 @@ impl<W: Workload> World<'_, W> {
         self.counts.saw(if to_apply { Situation::FetchForApply } else { Situation::FetchForFollower });
         let life = server.life;
         let delay = self.dice.time(Duration::from_micros(50), Duration::from_millis(1));
-        self.schedule.after(delay, Event::Fetched { server: i, life, fetch });
+        self.schedule.after(delay, SwarmEvent::Fetched { server: i, life, fetch });
     }
 
     /// Checks a server after it has worked.
@@ -340,7 +340,7 @@ impl<W: Workload> World<'_, W> {
         if deadline < Instant::NEVER && server.alarm.is_none_or(|alarm| alarm > at) {
             server.alarm = Some(at);
             let life = server.life;
-            self.schedule.at(at, Event::Wake { server: i, life });
+            self.schedule.at(at, SwarmEvent::Wake { server: i, life });
         }
     }
 }

@@ -8,7 +8,7 @@ use super::mix::{Mix, Sessions};
 use super::replica::{self, Tag};
 use super::sessions::Refusal;
 use super::sometimes::{Counts, Situation};
-use super::workload::{Draw, Operation, Request, Workload};
+use super::workload::{ClientOperation, Draw, Request, Workload};
 use crate::sim::schedule::Dice;
 use crate::types::{Instant, LogId, MembershipChange};
 
@@ -87,7 +87,7 @@ impl Undertaking {
 
 /// A command as it is sent in a session.
 #[derive(Clone, Debug)]
-struct Sent {
+struct SessionCommand {
     unique: u64,
     session: u64,
     serial: u64,
@@ -95,7 +95,7 @@ struct Sent {
     padding: usize,
 }
 
-impl Sent {
+impl SessionCommand {
     fn content(&self, attempt: u64) -> Vec<u8> {
         let tag = Tag { unique: self.unique, attempt };
         replica::in_session(tag, self.session, self.serial, &self.command, self.padding)
@@ -113,7 +113,7 @@ struct Repeater {
     /// The command that each attempt was for.
     tags: BTreeMap<u64, Tag>,
     /// The last command that was answered.
-    last: Option<Sent>,
+    last: Option<SessionCommand>,
 }
 
 /// One client.
@@ -137,7 +137,7 @@ pub(super) struct Client {
     /// `None` on a client without sessions. With it, a client repeats each command until it knows the outcome.
     repeater: Option<Repeater>,
     /// Operations on each object that have happened, or may have.
-    pub(super) history: BTreeMap<usize, Vec<Operation>>,
+    pub(super) history: BTreeMap<usize, Vec<ClientOperation>>,
     pub(super) acknowledged: Vec<Acknowledged>,
     /// Beginning of the last operation that succeeded; `last_command`: of the last command that did.
     last_success: Option<Instant>,
@@ -345,12 +345,12 @@ impl Client {
     }
 
     /// The command of the present attempt, if that is sent in a session.
-    fn sent(&self) -> Option<Sent> {
+    fn sent(&self) -> Option<SessionCommand> {
         let undertaking = self.undertaking.as_ref().filter(|undertaking| undertaking.serial > 0)?;
         let Undertaking { request: Request::Command(command), padding, serial, .. } = undertaking else { return None };
         let session = self.repeater.as_ref()?.session?;
         let unique = unique(self.number, self.drawn);
-        Some(Sent { unique, session, serial: *serial, command: command.clone(), padding: *padding })
+        Some(SessionCommand { unique, session, serial: *serial, command: command.clone(), padding: *padding })
     }
 
     /// The content of the entry that the present attempt proposes.
@@ -367,7 +367,7 @@ impl Client {
 
     /// A command in its session was answered. Now and then, returns a delayed copy of the command before it, which is
     /// sent as an attempt of its own.
-    fn copy(&mut self, done: Sent) -> Option<(usize, Ask)> {
+    fn copy(&mut self, done: SessionCommand) -> Option<(usize, Ask)> {
         let repeater = self.repeater.as_mut()?;
         let former = repeater.last.replace(done)?;
         if !repeater.dice.chance(repeater.settings.copies, 1000) {
@@ -439,7 +439,7 @@ impl Client {
     fn in_doubt(&mut self, undertaking: Undertaking) {
         // A read without an answer constrains nothing.
         if let request @ Request::Command(_) = undertaking.request {
-            let operation = Operation { action: (request, None), invoked: undertaking.invoked, returned: None };
+            let operation = ClientOperation { action: (request, None), invoked: undertaking.invoked, returned: None };
             self.history.entry(undertaking.object).or_default().push(operation);
         }
     }
@@ -459,7 +459,7 @@ impl Client {
             self.last_command = Some(invoked);
         }
         self.last.insert(object, (request.clone(), answer.clone()));
-        let operation = Operation { action: (request, Some(answer)), invoked, returned: Some(now) };
+        let operation = ClientOperation { action: (request, Some(answer)), invoked, returned: Some(now) };
         self.history.entry(object).or_default().push(operation);
         copy
     }

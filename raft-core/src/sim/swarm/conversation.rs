@@ -7,9 +7,9 @@ use super::server::Item;
 use super::sessions::Refusal;
 use super::sometimes::Situation;
 use super::workload::Workload;
-use super::world::{Event, World};
+use super::world::{SwarmEvent, SwarmWorld};
 
-impl<W: Workload> World<'_, W> {
+impl<W: Workload> SwarmWorld<'_, W> {
     /// An answer reaches its client, which ignores it if it has gone on to another attempt.
     pub(super) fn client_hears(&mut self, ticket: Ticket, answer: Answer) {
         let now = self.now();
@@ -48,7 +48,7 @@ impl<W: Workload> World<'_, W> {
         // An idle period delays the next request, but not the timeout of a client that waits for an answer.
         let nap = self.nap_left().filter(|_| !asks);
         if let Some(wait) = next.wake.map(|wait| wait.max(nap.unwrap_or_default())) {
-            self.schedule.after(wait, Event::Client { ticket });
+            self.schedule.after(wait, SwarmEvent::Client { ticket });
         }
     }
 
@@ -56,7 +56,7 @@ impl<W: Workload> World<'_, W> {
     /// answers.
     pub(super) fn send_request(&mut self, server: usize, ticket: Ticket, ask: Ask) {
         if let Some(delay) = self.client_delay() {
-            self.schedule.after(delay, Event::Request { server, ticket, ask });
+            self.schedule.after(delay, SwarmEvent::Request { server, ticket, ask });
         }
     }
 
@@ -75,7 +75,7 @@ impl<W: Workload> World<'_, W> {
             self.check(honest);
         }
         if let Some(delay) = self.client_delay() {
-            self.schedule.after(delay, Event::Answer { ticket, answer });
+            self.schedule.after(delay, SwarmEvent::Answer { ticket, answer });
         }
     }
 

@@ -4,15 +4,15 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::replica::Replica;
-use super::server::Server;
+use super::server::SwarmServer;
 use super::sometimes::Situation;
-use super::workload::{Operation, Workload};
-use super::world::{Event, World};
+use super::workload::{ClientOperation, Workload};
+use super::world::{SwarmEvent, SwarmWorld};
 use crate::sim::cluster::{id_of, index_of};
 use crate::sim::linearizability::Verdict;
 use crate::types::{Instant, LogId, LogIndex};
 
-impl<W: Workload> World<'_, W> {
+impl<W: Workload> SwarmWorld<'_, W> {
     /// Every fault ends: links work and are quick, disks sync, the frozen go on, the crashed start. But messages that
     /// are under way still take as long as was decided before.
     pub(super) fn heal(&mut self) {
@@ -41,14 +41,14 @@ impl<W: Workload> World<'_, W> {
                 server.pump_asked = false;
                 if let Some(seq) = server.syncing {
                     // It may have been put off until the disk would no longer hang.
-                    self.schedule.at(now, Event::Synced { server: i, life: server.life, seq });
+                    self.schedule.at(now, SwarmEvent::Synced { server: i, life: server.life, seq });
                 }
                 self.ask_for_pump(i);
             } else {
                 self.start(i);
             }
         }
-        self.schedule.after(Self::LOOK_EVERY, Event::Look);
+        self.schedule.after(Self::LOOK_EVERY, SwarmEvent::Look);
     }
 
     const LOOK_EVERY: Duration = Duration::from_millis(50);
@@ -71,7 +71,7 @@ impl<W: Workload> World<'_, W> {
             if self.is_repair_late(healed, self.bound()) {
                 return self.not_recovered("complete a repair");
             }
-            return self.schedule.after(Self::LOOK_EVERY, Event::Look);
+            return self.schedule.after(Self::LOOK_EVERY, SwarmEvent::Look);
         }
         self.dismiss();
         self.bring_back();
@@ -92,7 +92,7 @@ impl<W: Workload> World<'_, W> {
         } else if late {
             return self.not_recovered("come to one state");
         }
-        self.schedule.after(Self::LOOK_EVERY, Event::Look);
+        self.schedule.after(Self::LOOK_EVERY, SwarmEvent::Look);
     }
 
     /// Whether the cluster has passed the last test, in runs in which groups sleep.
@@ -104,7 +104,7 @@ impl<W: Workload> World<'_, W> {
             return true;
         }
         let sleeps =
-            |server: &Server<W>| server.driver.as_ref().is_some_and(|driver| driver.deadline() == Instant::NEVER);
+            |server: &SwarmServer<W>| server.driver.as_ref().is_some_and(|driver| driver.deadline() == Instant::NEVER);
         if !self.survivors().all(sleeps) {
             return false;
         }
@@ -159,7 +159,7 @@ impl<W: Workload> World<'_, W> {
     }
 
     /// The servers that take part to the end: members that have their disks.
-    fn survivors(&self) -> impl Iterator<Item = &Server<W>> {
+    fn survivors(&self) -> impl Iterator<Item = &SwarmServer<W>> {
         let (_, members) = self.checker.membership();
         self.servers.iter().filter(|server| !server.lost && members.has_member(server.id, server.identity))
     }
@@ -230,8 +230,8 @@ impl<W: Workload> World<'_, W> {
     }
 
     /// What all clients did with each object, in the order in which it began.
-    fn histories(&self) -> BTreeMap<usize, Vec<Operation>> {
-        let mut histories: BTreeMap<usize, Vec<Operation>> = BTreeMap::new();
+    fn histories(&self) -> BTreeMap<usize, Vec<ClientOperation>> {
+        let mut histories: BTreeMap<usize, Vec<ClientOperation>> = BTreeMap::new();
         for client in &self.clients {
             for (object, operations) in &client.history {
                 histories.entry(*object).or_default().extend_from_slice(operations);

@@ -8,7 +8,7 @@
 
 use super::sometimes::Situation;
 use super::workload::Workload;
-use super::world::World;
+use super::world::SwarmWorld;
 use crate::sim::cluster::id_of;
 use crate::types::{LogIndex, Message, NodeId};
 
@@ -24,7 +24,7 @@ pub(super) struct Greeting {
     means: Option<(LogIndex, u64)>,
 }
 
-impl<W: Workload> World<'_, W> {
+impl<W: Workload> SwarmWorld<'_, W> {
     /// The greeting that goes with a message from server `i`. With `asks`, it names the identity of the receiver; an
     /// answer names none, because it goes to the server that has asked.
     pub(super) fn greeting(&self, i: usize, to: NodeId, asks: bool) -> Greeting {

@@ -99,5 +99,5 @@ pub fn run_mix(seed: u64, mix: Mix, watch: Option<&mut dyn Watch>) -> Report {
 
 /// Runs a mix on a state machine of your own.
 pub fn run_workload<W: Workload>(seed: u64, mix: Mix, watch: Option<&mut dyn Watch>) -> Report {
-    world::World::<W>::new(seed, mix, watch).run()
+    world::SwarmWorld::<W>::new(seed, mix, watch).run()
 }

@@ -7,18 +7,18 @@ use super::mix::{Fault, Quality};
 use super::replica;
 use super::sometimes::Situation;
 use super::workload::Workload;
-use super::world::{Event, World};
+use super::world::{SwarmEvent, SwarmWorld};
 use crate::sim::cluster::id_of;
 use crate::types::{Input, Instant, LogIndex};
 
 /// Directed links.
-pub(super) type Links = Vec<(usize, usize)>;
+pub(super) type DirectedLinks = Vec<(usize, usize)>;
 
 /// How a fault ends, or goes on.
 #[derive(Debug)]
 pub(super) enum Undo {
     /// The fault does not cut these links any more.
-    Mend(Links),
+    Mend(DirectedLinks),
     /// The slowdown with this number ends: the link is not slower than the others any more.
     Hasten(usize, usize, u32),
     /// The storm with this number ends: the network has its usual quality again.
@@ -26,12 +26,12 @@ pub(super) enum Undo {
     /// A server comes back.
     Start(usize),
     /// The links are cut or mended, and then the other way round, in turns until the given time.
-    Toggle { links: Links, cut: bool, until: Instant },
+    Toggle { links: DirectedLinks, cut: bool, until: Instant },
     /// The next requests of a burst, of which this many are left. Nobody waits for the answers.
     Flood(u32),
 }
 
-impl<W: Workload> World<'_, W> {
+impl<W: Workload> SwarmWorld<'_, W> {
     /// Injects a fault, and schedules the next one.
     pub(super) fn next_fault(&mut self) {
         if self.healed.is_some() {
@@ -58,7 +58,7 @@ impl<W: Workload> World<'_, W> {
             }
         }
         let wait = self.dice.time(Duration::ZERO, self.mix.fault_interval * 2);
-        self.schedule.after(wait, Event::Fault);
+        self.schedule.after(wait, SwarmEvent::Fault);
     }
 
     pub(super) fn undo(&mut self, undo: Undo) {
@@ -77,7 +77,7 @@ impl<W: Workload> World<'_, W> {
     }
 
     fn later(&mut self, delay: Duration, undo: Undo) {
-        self.schedule.after(delay, Event::Undo { undo, era: self.era });
+        self.schedule.after(delay, SwarmEvent::Undo { undo, era: self.era });
     }
 
     /// Most faults are short; some last.
@@ -94,7 +94,7 @@ impl<W: Workload> World<'_, W> {
         }
     }
 
-    fn cut(&mut self, links: Links, situation: Situation) {
+    fn cut(&mut self, links: DirectedLinks, situation: Situation) {
         if links.is_empty() {
             return;
         }
@@ -113,7 +113,7 @@ impl<W: Workload> World<'_, W> {
 
     /// The servers at both ends of each link hear that their connection was lost, or made anew: at once if
     /// `Mix::tells_resets`. If groups sleep, they hear it in any case, but later.
-    fn tell_resets(&mut self, links: &Links) {
+    fn tell_resets(&mut self, links: &DirectedLinks) {
         if self.mix.naps.is_some() {
             return links.iter().for_each(|(from, to)| self.tell_reset_soon(*from, *to));
         }
@@ -145,13 +145,14 @@ impl<W: Workload> World<'_, W> {
         let Some(naps) = self.mix.naps else { return };
         for (server, peer) in [(one, other), (other, one)] {
             let delay = self.reset_dice.time(Duration::ZERO, naps.noticed_within);
-            self.schedule.after(delay, Event::Reset { server, peer });
+            self.schedule.after(delay, SwarmEvent::Reset { server, peer });
         }
     }
 
     /// The connections of a server to all others were lost, because it has died, or made anew, because it has started.
     pub(super) fn tell_resets_around(&mut self, i: usize) {
-        let links: Links = (0..self.servers.len()).filter(|other| *other != i).map(|other| (i, other)).collect();
+        let links: DirectedLinks =
+            (0..self.servers.len()).filter(|other| *other != i).map(|other| (i, other)).collect();
         self.tell_resets(&links);
     }
 
@@ -170,7 +171,7 @@ impl<W: Workload> World<'_, W> {
         }
         let bridge = shape == 1;
         let apart = |a: usize, b: usize| part[a] != part[b] && !(bridge && (a == alone || b == alone));
-        let links: Links =
+        let links: DirectedLinks =
             (0..count).flat_map(|a| (0..count).map(move |b| (a, b))).filter(|(a, b)| apart(*a, *b)).collect();
         let largest = (0..count).map(|a| part.iter().filter(|other| **other == part[a]).count()).max();
         let situation = match largest {
@@ -208,7 +209,7 @@ impl<W: Workload> World<'_, W> {
         self.toggle(links, true, until);
     }
 
-    fn toggle(&mut self, links: Links, cut: bool, until: Instant) {
+    fn toggle(&mut self, links: DirectedLinks, cut: bool, until: Instant) {
         for (from, to) in &links {
             if cut {
                 self.network.cut(*from, *to);

@@ -10,7 +10,7 @@ use crate::types::Instant;
 
 /// Links between servers, which are numbered from 0.
 #[derive(Debug)]
-pub(super) struct Network {
+pub(super) struct SwarmNetwork {
     servers: usize,
     dice: Dice,
     quality: Quality,
@@ -36,9 +36,9 @@ struct Link {
     latest_append: Instant,
 }
 
-impl Network {
+impl SwarmNetwork {
     pub(super) fn new(servers: usize, quality: Quality, ordered: bool, dice: Dice) -> Self {
-        Network { servers, dice, quality, storms: 0, ordered, links: vec![Link::default(); servers * servers] }
+        SwarmNetwork { servers, dice, quality, storms: 0, ordered, links: vec![Link::default(); servers * servers] }
     }
 
     fn link(&mut self, from: usize, to: usize) -> &mut Link {
@@ -158,14 +158,14 @@ impl Network {
 mod tests {
     use super::*;
 
-    fn network(ordered: bool) -> Network {
+    fn network(ordered: bool) -> SwarmNetwork {
         let delay = (Duration::from_millis(1), Duration::from_millis(9));
         let quality =
             Quality { loss: 100, duplication: 200, delay, straggling: 50, straggle: Duration::from_millis(100) };
-        Network::new(2, quality, ordered, Dice::new(1, 1))
+        SwarmNetwork::new(2, quality, ordered, Dice::new(1, 1))
     }
 
-    fn send_all(network: &mut Network) -> (Vec<Instant>, Counts) {
+    fn send_all(network: &mut SwarmNetwork) -> (Vec<Instant>, Counts) {
         let mut counts = Counts::default();
         let sent = (0..10_000).flat_map(|i| network.send(0, 1, Instant::from_millis(i), &mut counts));
         let arrived = sent.collect::<Vec<_>>().into_iter().flatten().collect();

@@ -9,10 +9,10 @@ use std::time::Duration;
 
 use super::mix::{Fault, Mix};
 use super::replica::Replica;
-use super::server::Server;
+use super::server::SwarmServer;
 use super::sometimes::DiskSituation;
 use super::workload::Workload;
-use super::world::{Event, World};
+use super::world::{SwarmEvent, SwarmWorld};
 use crate::raft::Raft;
 use crate::sim::cluster::id_of;
 use crate::sim::disk::Disk;
@@ -64,12 +64,12 @@ impl<W> OldDisks<W> {
     }
 }
 
-impl<W: Workload> World<'_, W> {
-    /// Schedules the next [`Event::Mark`], if this run has these faults.
+impl<W: Workload> SwarmWorld<'_, W> {
+    /// Schedules the next [`SwarmEvent::Mark`], if this run has these faults.
     pub(super) fn mark_later(&mut self) {
         if self.old_disks.reverts && self.healed.is_none() {
             let wait = self.old_disks.dice.time(Duration::ZERO, MARK_EVERY);
-            self.schedule.after(wait, Event::Mark);
+            self.schedule.after(wait, SwarmEvent::Mark);
         }
     }
 
@@ -85,14 +85,14 @@ impl<W: Workload> World<'_, W> {
                 self.revert(backup);
             }
         }
-        self.servers.iter_mut().filter(|server| server.is_up()).for_each(Server::write_mark);
+        self.servers.iter_mut().filter(|server| server.is_up()).for_each(SwarmServer::write_mark);
         self.mark_later();
     }
 
     /// Tells the new core of server `i` what that server had applied at its last mark, and checks that the core takes
     /// those entries for committed.
     pub(super) fn recall_applied(&mut self, i: usize, raft: Raft) -> Raft {
-        let Server { disk, flushed, .. } = &self.servers[i];
+        let SwarmServer { disk, flushed, .. } = &self.servers[i];
         let noted = disk.noted_applied;
         let is_news = noted.index > flushed.applied.index && disk.durable().id_at(noted.index) == Some(noted);
         let raft = raft.having_applied(noted);
@@ -128,7 +128,7 @@ impl<W: Workload> World<'_, W> {
         let votes = writes().any(|write| write.hard_state.is_some_and(|state| state.voted_for.is_some()));
         if votes && writes().all(|write| write.entries.is_empty()) && self.old_disks.dice.chance(1, 8) {
             self.old_disks.backup = Some(self.back_up(i));
-            self.schedule.after(Duration::from_millis(2), Event::LoseVote);
+            self.schedule.after(Duration::from_millis(2), SwarmEvent::LoseVote);
         }
     }
 

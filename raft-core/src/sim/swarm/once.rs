@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::client::Answer;
-use super::replica::{Outcome, Tag};
+use super::replica::{EntryOutcome, Tag};
 use crate::sim::checker::Violation;
 use crate::types::LogId;
 
@@ -15,7 +15,7 @@ use crate::types::LogId;
 pub(super) struct Applied {
     pub(super) tag: Tag,
     pub(super) id: LogId,
-    pub(super) outcome: Outcome,
+    pub(super) outcome: EntryOutcome,
 }
 
 /// What is known of all commands with tags.
@@ -42,7 +42,7 @@ impl Once {
             }
             _ => {}
         }
-        let Outcome::Done { answer, first } = outcome else { return Ok(()) };
+        let EntryOutcome::Done { answer, first } = outcome else { return Ok(()) };
         if tag.opens_session() {
             return Ok(());
         }
@@ -95,8 +95,8 @@ mod tests {
         Tag { unique: 1 << 32 | 5, attempt }
     }
 
-    fn done(answer: u8, first: Option<LogId>) -> Outcome {
-        Outcome::Done { answer: vec![answer], first }
+    fn done(answer: u8, first: Option<LogId>) -> EntryOutcome {
+        EntryOutcome::Done { answer: vec![answer], first }
     }
 
     fn told(answer: u8, entry: LogId) -> Answer {

@@ -11,10 +11,10 @@ use super::client::{Ask, Ticket};
 use super::mix::Fault;
 use super::replica::Replica;
 use super::returns;
-use super::server::{Item, Server};
+use super::server::{Item, SwarmServer};
 use super::sometimes::Situation;
 use super::workload::Workload;
-use super::world::{Event, World};
+use super::world::{SwarmEvent, SwarmWorld};
 use crate::driver::RequestError;
 use crate::sim::cluster::{id_of, index_of};
 use crate::sim::disk::Disk;
@@ -45,7 +45,7 @@ impl Operator {
     }
 }
 
-impl<W: Workload> World<'_, W> {
+impl<W: Workload> SwarmWorld<'_, W> {
     /// Asks for a change of the membership, and schedules the next one.
     pub(super) fn next_change(&mut self) {
         let Some(changes) = self.mix.changes.filter(|_| self.healed.is_none()) else { return };
@@ -68,7 +68,7 @@ impl<W: Workload> World<'_, W> {
         // Some follow on one another at once.
         let wait = if self.operator.dice.chance(1, 3) { Duration::from_millis(60) } else { changes.interval * 2 };
         let wait = self.operator.dice.time(Duration::ZERO, wait);
-        self.schedule.after(wait, Event::Change);
+        self.schedule.after(wait, SwarmEvent::Change);
     }
 
     /// Whether no request waits for an answer.
@@ -208,7 +208,7 @@ impl<W: Workload> World<'_, W> {
             logs.into_iter().any(|(at, membership)| at > index && membership.contains(id))
         };
         let others = self.servers.iter().filter(|server| server.id != id);
-        let Server { disk, lost, .. } = &self.servers[i];
+        let SwarmServer { disk, lost, .. } = &self.servers[i];
         let fresh = disk.live().last().max(disk.former_last).index == LogIndex::ZERO && !lost;
         if fresh || committed.is_joint() || committed.contains(id) || others.into_iter().any(|other| knows(&other.disk))
         {
@@ -260,7 +260,7 @@ impl<W: Workload> World<'_, W> {
                 let newest = ticket.attempt == self.operator.requests && !self.operator.removing.is_empty();
                 if newest && self.operator.dice.chance(1, 2) {
                     let wait = self.operator.dice.time(Duration::ZERO, Duration::from_millis(30));
-                    self.schedule.after(wait, Event::ComeBack);
+                    self.schedule.after(wait, SwarmEvent::ComeBack);
                 }
                 Situation::MembersChanged
             }
@@ -312,7 +312,8 @@ impl<W: Workload> World<'_, W> {
         }
         // A server stays up if its log has a newer membership, or if a newer one in any log contains it: that may still
         // be committed.
-        let newer = |server: &Server<W>| server.disk.live().memberships().into_iter().filter(|(at, _)| *at > index);
+        let newer =
+            |server: &SwarmServer<W>| server.disk.live().memberships().into_iter().filter(|(at, _)| *at > index);
         let needed = |id| self.servers.iter().flat_map(newer).any(|(_, membership)| membership.contains(id));
         let idle = |i: &usize| {
             let id = id_of(*i);

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::workload::{Draw, Operation, Request, Workload};
+use super::workload::{ClientOperation, Draw, Request, Workload};
 use crate::sim::linearizability::{self, Action, Timed, Verdict};
 
 /// A few registers, by number.
@@ -105,7 +105,7 @@ impl Workload for Registers {
         (object, request)
     }
 
-    fn check(history: &[Operation], budget: u64) -> Verdict<Operation> {
+    fn check(history: &[ClientOperation], budget: u64) -> Verdict<ClientOperation> {
         let actions: Vec<_> = history
             .iter()
             .map(|Timed { action: (request, answer), invoked, returned }| Timed {

@@ -9,7 +9,7 @@ use std::time::Duration;
 use super::mix::{Fault, Mix};
 use super::sometimes::DiskSituation;
 use super::workload::Workload;
-use super::world::{Event, World};
+use super::world::{SwarmEvent, SwarmWorld};
 use crate::sim::cluster::id_of;
 use crate::sim::schedule::Dice;
 use crate::types::{Instant, LogIndex, Membership, MembershipChange};
@@ -51,12 +51,12 @@ impl Repairs {
     }
 }
 
-impl<W: Workload> World<'_, W> {
-    /// Schedules the next [`Event::Repair`], if there may be anything to do.
+impl<W: Workload> SwarmWorld<'_, W> {
+    /// Schedules the next [`SwarmEvent::Repair`], if there may be anything to do.
     pub(super) fn repair_later(&mut self) {
         if self.repairs.occur && (self.healed.is_none() || self.repairs.is_under_way()) {
             let wait = self.repairs.dice.time(Duration::ZERO, STEP_EVERY);
-            self.schedule.after(wait, Event::Repair);
+            self.schedule.after(wait, SwarmEvent::Repair);
         }
     }
 

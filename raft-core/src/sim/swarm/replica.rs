@@ -1,6 +1,6 @@
 //! One server's copy of the state machine, and the encoding of the swarm's commands in the log.
 
-use super::sessions::{Refusal, Sessions};
+use super::sessions::{Refusal, SessionTable};
 use super::workload::Workload;
 use crate::types::{LogId, Membership};
 
@@ -39,16 +39,16 @@ enum Content<'a> {
 
 /// The outcome of an entry.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Outcome {
+pub(super) enum EntryOutcome {
     /// It was applied; if `first` is set, not now but before, as that entry.
     Done { answer: Vec<u8>, first: Option<LogId> },
     /// It was not applied, and never will be.
     Refused(Refusal),
 }
 
-impl Outcome {
+impl EntryOutcome {
     fn now(answer: Vec<u8>) -> Self {
-        Outcome::Done { answer, first: None }
+        EntryOutcome::Done { answer, first: None }
     }
 }
 
@@ -127,7 +127,7 @@ pub(super) struct Nonsense;
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Replica<W> {
     pub(super) machine: W,
-    pub(super) sessions: Sessions,
+    pub(super) sessions: SessionTable,
     /// The last entry that was applied.
     pub(super) applied: LogId,
     /// The membership as of that entry; `None` if no membership was applied yet.
@@ -138,24 +138,24 @@ pub(super) struct Replica<W> {
 
 impl<W: Workload> Replica<W> {
     /// Applies an entry from a client. Returns the outcome, and the tag if it has one.
-    pub(super) fn apply(&mut self, id: LogId, bytes: &[u8]) -> Result<(Outcome, Option<Tag>), Nonsense> {
+    pub(super) fn apply(&mut self, id: LogId, bytes: &[u8]) -> Result<(EntryOutcome, Option<Tag>), Nonsense> {
         self.skip(id);
         self.digest(bytes);
         match decode(bytes)? {
-            None => Ok((Outcome::now(Vec::new()), None)),
-            Some(Content::Command(command)) => Ok((Outcome::now(self.machine.apply(command)), None)),
+            None => Ok((EntryOutcome::now(Vec::new()), None)),
+            Some(Content::Command(command)) => Ok((EntryOutcome::now(self.machine.apply(command)), None)),
             Some(Content::Open { tag, kept }) => {
                 self.sessions.open(id.index.0, kept);
-                Ok((Outcome::now(Vec::new()), Some(tag)))
+                Ok((EntryOutcome::now(Vec::new()), Some(tag)))
             }
             Some(Content::InSession { tag, session, serial, command }) => {
                 let outcome = match self.sessions.admit(session, serial, id.index) {
-                    Err(refusal) => Outcome::Refused(refusal),
-                    Ok(Some((first, answer))) => Outcome::Done { answer, first: Some(first) },
+                    Err(refusal) => EntryOutcome::Refused(refusal),
+                    Ok(Some((first, answer))) => EntryOutcome::Done { answer, first: Some(first) },
                     Ok(None) => {
                         let answer = self.machine.apply(command);
                         self.sessions.record(session, serial, id, answer.clone());
-                        Outcome::now(answer)
+                        EntryOutcome::now(answer)
                     }
                 };
                 self.digest_outcome(&outcome);
@@ -172,13 +172,13 @@ impl<W: Workload> Replica<W> {
     }
 
     /// Adds an outcome to the digest: it depends on the table of sessions, not only on the entry.
-    fn digest_outcome(&mut self, outcome: &Outcome) {
+    fn digest_outcome(&mut self, outcome: &EntryOutcome) {
         match outcome {
-            Outcome::Done { answer, first } => {
+            EntryOutcome::Done { answer, first } => {
                 self.digest = mixed(self.digest, first.map_or(0, |first| first.index.0));
                 self.digest(answer);
             }
-            Outcome::Refused(refusal) => self.digest = mixed(self.digest, 1 + *refusal as u64),
+            EntryOutcome::Refused(refusal) => self.digest = mixed(self.digest, 1 + *refusal as u64),
         }
     }
 
@@ -239,17 +239,17 @@ mod tests {
         let put = Change::Put(7).encode(0);
         replica.apply(id(1), &open_session(Tag { unique: 1 << 32, attempt: 1 }, 4)).unwrap();
         let first = replica.apply(id(2), &in_session(tag(2), 1, 1, &put, 0)).unwrap();
-        assert_eq!(first, (Outcome::now(0_u64.to_le_bytes().to_vec()), Some(tag(2))));
+        assert_eq!(first, (EntryOutcome::now(0_u64.to_le_bytes().to_vec()), Some(tag(2))));
         let mut copy = replica.transferred();
         assert_eq!(copy, replica);
-        let Outcome::Done { answer, .. } = first.0 else { unreachable!() };
-        let again = Outcome::Done { answer, first: Some(id(2)) };
+        let EntryOutcome::Done { answer, .. } = first.0 else { unreachable!() };
+        let again = EntryOutcome::Done { answer, first: Some(id(2)) };
         assert_eq!(copy.apply(id(3), &in_session(tag(3), 1, 1, &put, 9)), Ok((again, Some(tag(3)))));
         assert_eq!(copy.machine, replica.machine);
         let refused = copy.apply(id(4), &in_session(tag(4), 9, 1, &put, 0)).unwrap();
-        assert_eq!(refused.0, Outcome::Refused(Refusal::Expired));
+        assert_eq!(refused.0, EntryOutcome::Refused(Refusal::Expired));
         // A replica that has lost its table of sessions gets another digest.
-        copy.sessions = Sessions::default();
+        copy.sessions = SessionTable::default();
         let digest = |mut replica: Replica<Registers>| {
             replica.apply(id(replica.applied.index.0 + 1), &in_session(tag(5), 1, 1, &put, 0)).unwrap();
             replica.digest

@@ -7,7 +7,7 @@ use super::mix::Mix;
 use super::replica::Replica;
 use super::sometimes::Situation;
 use super::workload::Workload;
-use super::world::World;
+use super::world::SwarmWorld;
 use crate::sim::cluster::id_of;
 use crate::types::LogIndex;
 
@@ -16,7 +16,7 @@ pub(super) fn occur(seed: u64, mix: &Mix) -> bool {
     matches!(seed % 11, 1 | 5 | 9) && mix.changes.is_some()
 }
 
-impl<W: Workload> World<'_, W> {
+impl<W: Workload> SwarmWorld<'_, W> {
     /// A stopped server deletes its log and its state.
     pub(super) fn vacate(&mut self, i: usize) {
         let server = &mut self.servers[i];

@@ -6,7 +6,7 @@ use super::client::{Answer, Ask, Ticket};
 use super::clock::Clock;
 use super::once::Applied;
 use super::promotions::Promotions;
-use super::replica::{Outcome, Replica};
+use super::replica::{EntryOutcome, Replica};
 use super::workload::Workload;
 use crate::driver::{self, Budgets, Driver, RequestError, Settled, settle};
 use crate::raft::Raft;
@@ -23,16 +23,16 @@ const CACHED_BYTES: usize = 4000;
 
 /// A client that wants to read.
 #[derive(Debug)]
-pub(super) struct Reader {
+pub(super) struct ReadClient {
     pub(super) ticket: Ticket,
     query: Vec<u8>,
     pub(super) since: Instant,
 }
 
 /// Work for a state machine.
-pub(super) type Job = driver::Job<Ticket, Reader>;
+pub(super) type ApplyJob = driver::Job<Ticket, ReadClient>;
 /// What the driver of a server hands out.
-pub(super) type Outbox = outbox::Outbox<Ticket, Reader>;
+pub(super) type ServerOutbox = outbox::Outbox<Ticket, ReadClient>;
 
 /// What waits in a server's inbox.
 #[derive(Debug)]
@@ -40,16 +40,16 @@ pub(super) enum Item {
     /// For the core.
     Input(Input),
     /// A job that the state machine has finished.
-    Worked(Job),
+    Worked(ApplyJob),
     /// From a client.
     Request(Ticket, Ask),
 }
 
 /// A server that can crash and come back.
 #[derive(Debug)]
-pub(super) struct Server<W> {
+pub(super) struct SwarmServer<W> {
     pub(super) id: NodeId,
-    pub(super) driver: Option<Driver<Ticket, Reader>>,
+    pub(super) driver: Option<Driver<Ticket, ReadClient>>,
     /// If it is to be like a node with many groups, of which only this one is there.
     budgets: Option<Budgets>,
     pub(super) disk: Disk,
@@ -117,9 +117,9 @@ pub(super) struct Server<W> {
 /// Answers for clients.
 pub(super) type Answers = Vec<(Ticket, Answer)>;
 
-impl<W: Workload> Server<W> {
+impl<W: Workload> SwarmServer<W> {
     pub(super) fn new(id: NodeId, disk: Disk) -> Self {
-        Server {
+        SwarmServer {
             id,
             driver: None,
             budgets: None,
@@ -201,7 +201,7 @@ impl<W: Workload> Server<W> {
     /// Begins a new life, with only the durable state of its disk and its state machine.
     pub(super) fn begin(&mut self, raft: Raft, clock: Clock) {
         let (members_at, membership) = raft.membership();
-        *self = Server {
+        *self = SwarmServer {
             members_at,
             members_joint: membership.is_joint(),
             identity: self.identity,
@@ -219,7 +219,7 @@ impl<W: Workload> Server<W> {
             flushed: self.flushed.clone(),
             restored: self.restored.take(),
             snapshots: self.snapshots,
-            ..Server::new(self.id, Disk::empty())
+            ..SwarmServer::new(self.id, Disk::empty())
         };
     }
 
@@ -261,9 +261,9 @@ impl<W: Workload> Server<W> {
                     match ask {
                         Ask::Query { query, by_lease: true } => {
                             self.lease_reads += u64::from(driver.core().has_lease());
-                            driver.read_by_lease(Reader { ticket, query, since });
+                            driver.read_by_lease(ReadClient { ticket, query, since });
                         }
-                        Ask::Query { query, by_lease: false } => driver.read(Reader { ticket, query, since }),
+                        Ask::Query { query, by_lease: false } => driver.read(ReadClient { ticket, query, since }),
                         Ask::Change(change) => {
                             let before = driver.core().membership().0;
                             driver.change_membership(now, &change, ticket);
@@ -298,8 +298,8 @@ impl<W: Workload> Server<W> {
     }
 
     /// The next thing that the driver hands out, if there is anything.
-    pub(super) fn turn(&mut self, now: Instant) -> Option<Outbox> {
-        let mut outbox = Outbox::default();
+    pub(super) fn turn(&mut self, now: Instant) -> Option<ServerOutbox> {
+        let mut outbox = ServerOutbox::default();
         let now = self.clock.read(now);
         let driver = self.driver.as_mut()?;
         while !driver.turn(now, &mut outbox) {
@@ -313,9 +313,9 @@ impl<W: Workload> Server<W> {
 
     /// The state machine does a job, and adds the answers for its clients to `answers`. Returns the input that reports
     /// it to the core.
-    pub(super) fn work(&mut self, job: Job, answers: &mut Answers) -> Option<Input> {
+    pub(super) fn work(&mut self, job: ApplyJob, answers: &mut Answers) -> Option<Input> {
         match job {
-            Job::Query(readers) => {
+            ApplyJob::Query(readers) => {
                 let machine = &self.replica.machine;
                 answers.extend(readers.into_iter().map(|reader| {
                     let answer = machine.query(&reader.query);
@@ -323,7 +323,7 @@ impl<W: Workload> Server<W> {
                 }));
                 None
             }
-            Job::Apply { entries, waiting } => {
+            ApplyJob::Apply { entries, waiting } => {
                 let mut replies = Vec::new();
                 for entry in entries.iter() {
                     match entry.kind {
@@ -337,10 +337,10 @@ impl<W: Workload> Server<W> {
                     let answer = match settled {
                         Settled::Replaced => Answer::Replaced,
                         Settled::Applied { id, command } => match replies.get(command).cloned() {
-                            Some(Some(Outcome::Done { answer, first })) => {
+                            Some(Some(EntryOutcome::Done { answer, first })) => {
                                 Answer::Done { answer, entry: Some(id), first }
                             }
-                            Some(Some(Outcome::Refused(refusal))) => Answer::Refused(refusal),
+                            Some(Some(EntryOutcome::Refused(refusal))) => Answer::Refused(refusal),
                             _ => Answer::Replaced,
                         },
                     };
@@ -348,7 +348,7 @@ impl<W: Workload> Server<W> {
                 });
                 entries.last_index().map(Input::Applied)
             }
-            Job::Restore(Restore { id, meta }) => {
+            ApplyJob::Restore(Restore { id, meta }) => {
                 // Earlier snapshots are of no use any more. If this one is missing, the comparison of states will show
                 // it.
                 self.replica = self.received.remove(&id).unwrap_or_default();
@@ -362,7 +362,7 @@ impl<W: Workload> Server<W> {
         }
     }
 
-    fn apply(&mut self, id: LogId, content: &[u8]) -> Option<Outcome> {
+    fn apply(&mut self, id: LogId, content: &[u8]) -> Option<EntryOutcome> {
         let (outcome, tag) = self.replica.apply(id, content).ok()?;
         if let Some(tag) = tag {
             self.outcomes.push(Applied { tag, id, outcome: outcome.clone() });

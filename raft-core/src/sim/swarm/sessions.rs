@@ -10,7 +10,7 @@ use crate::types::{LogId, LogIndex, Term};
 
 /// All sessions of one replica, by name.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct Sessions(BTreeMap<u64, Session>);
+pub(super) struct SessionTable(BTreeMap<u64, Session>);
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 struct Session {
@@ -31,7 +31,7 @@ pub(super) enum Refusal {
     Late,
 }
 
-impl Sessions {
+impl SessionTable {
     /// Opens a session, named by the index of its entry. If there are more than `kept`, the least recently used ones
     /// end.
     pub(super) fn open(&mut self, index: u64, kept: u32) {
@@ -76,7 +76,7 @@ impl Sessions {
             bytes.extend_from_slice(answer);
         }
         let mut rest = &bytes[..];
-        Sessions(std::iter::from_fn(|| read(&mut rest)).collect())
+        SessionTable(std::iter::from_fn(|| read(&mut rest)).collect())
     }
 }
 
@@ -104,7 +104,7 @@ mod tests {
 
     #[test]
     fn a_command_is_carried_out_once_and_answered_alike_as_long_as_its_client_waits() {
-        let mut sessions = Sessions::default();
+        let mut sessions = SessionTable::default();
         assert_eq!(sessions.admit(1, 1, LogIndex(1)), Err(Refusal::Expired));
         sessions.open(2, 3);
         assert_eq!(sessions.admit(2, 1, LogIndex(3)), Ok(None));
@@ -119,7 +119,7 @@ mod tests {
 
     #[test]
     fn the_session_that_was_not_used_for_longest_gives_way() {
-        let mut sessions = Sessions::default();
+        let mut sessions = SessionTable::default();
         (1..=2).for_each(|name| sessions.open(name, 2));
         assert_eq!(sessions.admit(1, 1, LogIndex(3)), Ok(None));
         sessions.open(4, 2);

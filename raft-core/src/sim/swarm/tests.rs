@@ -10,14 +10,14 @@ use super::registers::Registers;
 use super::replica;
 use super::server::Item;
 use super::sometimes::Situation;
-use super::world::{Event, World};
+use super::world::{SwarmEvent, SwarmWorld};
 use crate::sim::cluster::id_of;
 use crate::types::{
     AppendAck, AppendEntries, AppendReject, Config, Entries, EntryKind, Envelope, HardState, Input, Instant, LogId,
     LogIndex, Membership, Message, NO_EPOCH, NodeId, Segment, Term, VoteReply, Write, WriteSeq,
 };
 
-type Calm = World<'static, Registers>;
+type Calm = SwarmWorld<'static, Registers>;
 
 /// Servers that have not started yet, quick and without faults, of which the last `spares` do not belong to the
 /// cluster.
@@ -39,7 +39,7 @@ fn calm(servers: usize, spares: usize) -> Calm {
         sessions: None,
         ..Mix::of(0)
     };
-    World::new(0, mix, None)
+    SwarmWorld::new(0, mix, None)
 }
 
 fn run_until(world: &mut Calm, done: impl Fn(&Calm) -> bool) {
@@ -173,7 +173,7 @@ fn a_burst_waits_for_a_leader() {
     let mut world = calm(1, 0);
     world.undo(Undo::Flood(3));
     let next = world.schedule.pop();
-    assert!(matches!(next, Some(Event::Undo { undo: Undo::Flood(3), .. })), "{next:?}");
+    assert!(matches!(next, Some(SwarmEvent::Undo { undo: Undo::Flood(3), .. })), "{next:?}");
 }
 
 #[test]
@@ -240,7 +240,7 @@ fn counted_after(rejections: &[(u64, u64)]) -> [u64; 3] {
     let ack = Message::AppendAck(AppendAck { epoch: 1, match_index: ZERO });
     for body in rejections.iter().map(reject).chain([ack]) {
         let (envelope, greeting, sent) = (envelope(1, 0, body), Greeting::default(), world.now());
-        world.handle(Event::Message { server: 0, envelope, greeting, sent });
+        world.handle(SwarmEvent::Message { server: 0, envelope, greeting, sent });
     }
     let situations = [Situation::FoundInOne, Situation::FoundInSeveral, Situation::StaleRejection];
     situations.map(|situation| world.counts.of(situation))

@@ -3,12 +3,12 @@
 use std::time::Duration;
 
 use super::greeting::Greeting;
-use super::replica::{Outcome, Replica};
+use super::replica::{EntryOutcome, Replica};
 use super::server::Item;
 use super::sessions::Refusal;
 use super::sometimes::Situation;
 use super::workload::Workload;
-use super::world::{Event, World};
+use super::world::{SwarmEvent, SwarmWorld};
 use crate::sim::cluster::{id_of, index_of};
 use crate::types::{Input, LogId, LogIndex, Membership, SendSnapshot, SnapshotMeta, SnapshotReceived};
 
@@ -22,7 +22,7 @@ pub(super) struct Transfer<W> {
     left: u32,
 }
 
-impl<W: Workload> World<'_, W> {
+impl<W: Workload> SwarmWorld<'_, W> {
     /// Compacts the log of a server if it is longer than the [`Mix`](super::mix::Mix) allows. The entries that the
     /// durable state of the state machine covers are dropped, except for the last `keep`.
     pub(super) fn compact(&mut self, i: usize) {
@@ -77,7 +77,7 @@ impl<W: Workload> World<'_, W> {
         self.note(format_args!("n{} -> n{}  t{term} snapshot up to {last}", i + 1, server + 1));
         self.counts.saw(Situation::SnapshotSent);
         let life = self.servers[i].life;
-        let sent = |last| Event::SnapshotSent { server: i, life, to, epoch, last };
+        let sent = |last| SwarmEvent::SnapshotSent { server: i, life, to, epoch, last };
         if breaks || self.network.is_cut(i, server) || self.network.is_cut(server, i) {
             return self.schedule.after(time / 2, sent(None));
         }
@@ -93,9 +93,9 @@ impl<W: Workload> World<'_, W> {
         let greeting = self.greeting(i, to, true);
         self.transfers.insert(transfer, Transfer { received, replica, greeting, left });
         let reported = if unheard { sent(None) } else { sent(Some(last)) };
-        self.schedule.after(time, Event::Snapshot { server, transfer, reported: Some(Box::new(reported)) });
+        self.schedule.after(time, SwarmEvent::Snapshot { server, transfer, reported: Some(Box::new(reported)) });
         if let Some(again) = again {
-            self.schedule.after(again, Event::Snapshot { server, transfer, reported: None });
+            self.schedule.after(again, SwarmEvent::Snapshot { server, transfer, reported: None });
         }
     }
 
@@ -109,7 +109,7 @@ impl<W: Workload> World<'_, W> {
     }
 
     /// A snapshot has arrived, unless its receiver is down or the link was cut meanwhile. Its receiver may have restarted since it was sent.
-    pub(super) fn snapshot_arrives(&mut self, i: usize, transfer: u64, reported: Option<Box<Event>>) {
+    pub(super) fn snapshot_arrives(&mut self, i: usize, transfer: u64, reported: Option<Box<SwarmEvent>>) {
         let Some(mut found) = self.transfers.remove(&transfer) else { return };
         let from = index_of(found.received.from).unwrap_or_default();
         let Transfer { received: SnapshotReceived { from: sender, .. }, greeting, .. } = found;
@@ -118,8 +118,8 @@ impl<W: Workload> World<'_, W> {
         let lost = !there || self.network.is_cut(from, i);
         if let Some(reported) = reported {
             let reported = match *reported {
-                Event::SnapshotSent { server, life, to, epoch, .. } if lost => {
-                    Event::SnapshotSent { server, life, to, epoch, last: None }
+                SwarmEvent::SnapshotSent { server, life, to, epoch, .. } if lost => {
+                    SwarmEvent::SnapshotSent { server, life, to, epoch, last: None }
                 }
                 other => other,
             };
@@ -181,14 +181,14 @@ impl<W: Workload> World<'_, W> {
     pub(super) fn look_at_outcomes(&mut self, i: usize) {
         for applied in std::mem::take(&mut self.servers[i].outcomes) {
             match &applied.outcome {
-                Outcome::Refused(Refusal::Expired) => self.counts.saw(Situation::SessionEnded),
-                Outcome::Refused(Refusal::Late) => self.counts.saw(Situation::LateCopy),
-                Outcome::Done { first: Some(first), .. } => {
+                EntryOutcome::Refused(Refusal::Expired) => self.counts.saw(Situation::SessionEnded),
+                EntryOutcome::Refused(Refusal::Late) => self.counts.saw(Situation::LateCopy),
+                EntryOutcome::Done { first: Some(first), .. } => {
                     let restored = self.servers[i].restored.as_ref();
                     let heard = restored.is_some_and(|meta| first.index <= meta.last.index);
                     self.counts.add(Situation::KnownBySnapshot, u64::from(heard));
                 }
-                Outcome::Done { .. } => {}
+                EntryOutcome::Done { .. } => {}
             }
             let once = self.once.applied(applied).map_err(|failure| format!("n{}: {failure}", i + 1));
             self.check(once);
@@ -203,7 +203,7 @@ impl<W: Workload> World<'_, W> {
     }
 }
 
-fn raft_start<W: Workload>(server: &super::server::Server<W>) -> LogIndex {
+fn raft_start<W: Workload>(server: &super::server::SwarmServer<W>) -> LogIndex {
     server.raft().map_or(LogIndex::ZERO, |raft| raft.log_start().index)
 }
 
@@ -218,7 +218,7 @@ mod tests {
     fn who_belonged_at_first_is_known_to_founders_and_to_whom_a_snapshot_says_it() {
         let mix = (0..100).map(Mix::of).find(|mix| mix.servers > 1 && mix.slots() > mix.servers).unwrap();
         let (founder, added, replaced) = (0, mix.servers, 1);
-        let mut world = World::<Registers>::new(0, mix, None);
+        let mut world = SwarmWorld::<Registers>::new(0, mix, None);
         world.servers[replaced].identity = 1;
         let (founders, unchanged) = (world.founders(), Replica::default());
         assert_eq!(world.members_as_of(founder, &unchanged), Some(founders.clone()));

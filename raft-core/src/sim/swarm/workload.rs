@@ -39,13 +39,13 @@ pub trait Workload: Clone + Default + Debug + Ord + 'static {
 
     /// Checks whether the history of one object is linearizable; gives up after `budget` steps. Override this if there
     /// is a faster way than a search through the states of the whole machine.
-    fn check(history: &[Operation], budget: u64) -> Verdict<Operation> {
+    fn check(history: &[ClientOperation], budget: u64) -> Verdict<ClientOperation> {
         linearizability::check_model::<Whole<Self>>(history, budget)
     }
 }
 
 /// What clients did with a state machine: what they asked, and the answer if they got one.
-pub type Operation = Timed<(Request, Option<Vec<u8>>)>;
+pub type ClientOperation = Timed<(Request, Option<Vec<u8>>)>;
 
 /// A state machine as the model of a shared object.
 #[derive(Debug)]

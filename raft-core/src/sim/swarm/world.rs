@@ -10,13 +10,13 @@ use super::clock::Clock;
 use super::greeting::Greeting;
 use super::mix::{Fault, Mix};
 use super::nemesis::Undo;
-use super::network::Network;
+use super::network::SwarmNetwork;
 use super::old_disks::OldDisks;
 use super::once::Once;
 use super::operator::Operator;
 use super::repair::Repairs;
 use super::replica::mixed;
-use super::server::{Item, Job, Server};
+use super::server::{ApplyJob, Item, SwarmServer};
 use super::sometimes::{Counts, Situation};
 use super::transfer::Transfer;
 use super::watch::{Arrow, Lane, Watch, describe};
@@ -30,7 +30,7 @@ use crate::types::{Envelope, Fetch, Input, Instant, LogId, Membership, Message, 
 
 /// An event in virtual time. Servers and clients are numbered from 0. Events for a former life of a server are ignored.
 #[derive(Debug)]
-pub(super) enum Event {
+pub(super) enum SwarmEvent {
     /// The time that a core asked for has come.
     Wake { server: usize, life: u64 },
     /// A server processes its inbox.
@@ -44,11 +44,11 @@ pub(super) enum Event {
     /// Entries were read back.
     Fetched { server: usize, life: u64, fetch: Fetch },
     /// A snapshot arrives. `reported` is the event that tells its sender; of two copies, only the first has it.
-    Snapshot { server: usize, transfer: u64, reported: Option<Box<Event>> },
+    Snapshot { server: usize, transfer: u64, reported: Option<Box<SwarmEvent>> },
     /// A sender hears how a transfer has ended.
     SnapshotSent { server: usize, life: u64, to: NodeId, epoch: u64, last: Option<LogId> },
     /// A state machine has finished a job.
-    Worked { server: usize, life: u64, job: Job },
+    Worked { server: usize, life: u64, job: ApplyJob },
     /// A request arrives.
     Request { server: usize, ticket: Ticket, ask: Ask },
     /// An answer arrives.
@@ -87,17 +87,17 @@ pub(super) struct Stream {
 }
 
 /// A run of one seed.
-pub(super) struct World<'w, W> {
+pub(super) struct SwarmWorld<'w, W> {
     pub(super) seed: u64,
     pub(super) mix: Mix,
-    pub(super) schedule: Schedule<Event>,
+    pub(super) schedule: Schedule<SwarmEvent>,
     pub(super) dice: Dice,
     /// Random numbers for everything about snapshots.
     pub(super) snapshot_dice: Dice,
-    /// Random numbers for the delay of [`Event::Reset`].
+    /// Random numbers for the delay of [`SwarmEvent::Reset`].
     pub(super) reset_dice: Dice,
-    pub(super) network: Network,
-    pub(super) servers: Vec<Server<W>>,
+    pub(super) network: SwarmNetwork,
+    pub(super) servers: Vec<SwarmServer<W>>,
     pub(super) clients: Vec<Client>,
     pub(super) operator: Operator,
     pub(super) old_disks: OldDisks<W>,
@@ -125,7 +125,7 @@ pub(super) struct World<'w, W> {
     pub(super) last_death: Option<Term>,
     /// Most entries that a state machine lacked when all faults ended.
     pub(super) backlog: u64,
-    /// Goes up when all faults end: an [`Event::Undo`] of an earlier era is ignored.
+    /// Goes up when all faults end: a [`SwarmEvent::Undo`] of an earlier era is ignored.
     pub(super) era: u32,
     /// When all faults ended; later, when the sleeping leader was killed: see `has_rested`.
     pub(super) healed: Option<Instant>,
@@ -141,18 +141,18 @@ pub(super) struct World<'w, W> {
     lanes: Vec<Lane>,
 }
 
-impl<'w, W: Workload> World<'w, W> {
+impl<'w, W: Workload> SwarmWorld<'w, W> {
     pub(super) fn new(seed: u64, mix: Mix, watch: Option<&'w mut dyn Watch>) -> Self {
         let dice = |i| [300, 400].map(|stream| Dice::new(seed, stream + i as u64));
         let clients = (0..mix.clients).map(|i| Client::new(i, &mix, dice(i))).collect();
-        World {
+        SwarmWorld {
             seed,
             schedule: Schedule::default(),
             dice: Dice::new(seed, 2),
             snapshot_dice: Dice::new(seed, 4),
             reset_dice: Dice::new(seed, 5),
-            network: Network::new(mix.slots(), mix.links, mix.ordered, Dice::new(seed, 1)),
-            servers: (0..mix.slots()).map(|i| Server::new(id_of(i), Disk::empty())).collect(),
+            network: SwarmNetwork::new(mix.slots(), mix.links, mix.ordered, Dice::new(seed, 1)),
+            servers: (0..mix.slots()).map(|i| SwarmServer::new(id_of(i), Disk::empty())).collect(),
             clients,
             operator: Operator::new(Dice::new(seed, 3), (mix.servers..mix.slots()).map(id_of)),
             old_disks: OldDisks::new(seed, &mix),
@@ -194,11 +194,11 @@ impl<'w, W: Workload> World<'w, W> {
         (0..self.servers.len()).for_each(|i| self.start(i));
         for i in 0..self.clients.len() {
             let wait = self.dice.time(Duration::ZERO, Duration::from_millis(500));
-            self.schedule.after(wait, Event::Client { ticket: self.clients[i].ticket() });
+            self.schedule.after(wait, SwarmEvent::Client { ticket: self.clients[i].ticket() });
         }
-        self.schedule.after(Duration::from_millis(500), Event::Fault);
-        self.schedule.after(Duration::from_millis(500), Event::Change);
-        self.schedule.after(self.mix.troubled, Event::Heal);
+        self.schedule.after(Duration::from_millis(500), SwarmEvent::Fault);
+        self.schedule.after(Duration::from_millis(500), SwarmEvent::Change);
+        self.schedule.after(self.mix.troubled, SwarmEvent::Heal);
         self.mark_later();
         self.repair_later();
         while self.failure.is_none() && !self.over {
@@ -271,28 +271,28 @@ impl<'w, W: Workload> World<'w, W> {
         (0..self.servers.len()).filter(|i| self.servers[*i].leads()).max_by_key(|i| self.servers[*i].term())
     }
 
-    pub(super) fn handle(&mut self, event: Event) {
+    pub(super) fn handle(&mut self, event: SwarmEvent) {
         self.print(self.schedule.now().0);
         match event {
-            Event::Wake { server, life } => {
+            SwarmEvent::Wake { server, life } => {
                 let now = self.now();
                 if let Some(it) = self.lives(server, life).filter(|server| server.alarm == Some(now)) {
                     it.alarm = None;
                     if it.is_due(now) { self.ask_for_pump(server) } else { self.set_alarm(server) }
                 }
             }
-            Event::Pump { server, life } => {
+            SwarmEvent::Pump { server, life } => {
                 if let Some(it) = self.lives(server, life) {
                     it.pump_asked = false;
                     self.ask_for_pump_now(server);
                 }
             }
-            Event::Message { server, envelope, greeting, sent } => {
+            SwarmEvent::Message { server, envelope, greeting, sent } => {
                 self.message_arrives(server, envelope, greeting, sent);
             }
-            Event::Synced { server, life, seq } => self.synced(server, life, seq),
-            Event::Told { server, life, seq } => self.put(server, life, Item::Input(Input::Persisted(seq))),
-            Event::Fetched { server, life, fetch } => {
+            SwarmEvent::Synced { server, life, seq } => self.synced(server, life, seq),
+            SwarmEvent::Told { server, life, seq } => self.put(server, life, Item::Input(Input::Persisted(seq))),
+            SwarmEvent::Fetched { server, life, fetch } => {
                 if let Some(it) = self.lives(server, life) {
                     if it.rotten {
                         self.counts.saw(Situation::RotRead);
@@ -303,33 +303,33 @@ impl<'w, W: Workload> World<'w, W> {
                     self.put(server, life, Item::Input(Input::Fetched { id: fetch.id, entries }));
                 }
             }
-            Event::Snapshot { server, transfer, reported } => self.snapshot_arrives(server, transfer, reported),
-            Event::SnapshotSent { server, life, to, epoch, last } => {
+            SwarmEvent::Snapshot { server, transfer, reported } => self.snapshot_arrives(server, transfer, reported),
+            SwarmEvent::SnapshotSent { server, life, to, epoch, last } => {
                 self.snapshot_sent(server, life, Input::SnapshotSent { to, epoch, last });
             }
-            Event::Worked { server, life, job } => self.put(server, life, Item::Worked(job)),
-            Event::Request { server, ticket, ask } => self.request_arrives(server, ticket, ask),
-            Event::Answer { ticket, answer } => self.client_hears(ticket, answer),
-            Event::Client { ticket } => self.client_wakes(ticket),
-            Event::Fault => self.next_fault(),
-            Event::Mark => self.mark(),
-            Event::LoseVote => self.lose_vote(),
-            Event::Repair => self.repair(),
-            Event::Change => self.next_change(),
-            Event::ComeBack => self.come_back(),
-            Event::Reset { server, peer } => self.tell_reset(server, peer),
-            Event::Undo { undo, era } => {
+            SwarmEvent::Worked { server, life, job } => self.put(server, life, Item::Worked(job)),
+            SwarmEvent::Request { server, ticket, ask } => self.request_arrives(server, ticket, ask),
+            SwarmEvent::Answer { ticket, answer } => self.client_hears(ticket, answer),
+            SwarmEvent::Client { ticket } => self.client_wakes(ticket),
+            SwarmEvent::Fault => self.next_fault(),
+            SwarmEvent::Mark => self.mark(),
+            SwarmEvent::LoseVote => self.lose_vote(),
+            SwarmEvent::Repair => self.repair(),
+            SwarmEvent::Change => self.next_change(),
+            SwarmEvent::ComeBack => self.come_back(),
+            SwarmEvent::Reset { server, peer } => self.tell_reset(server, peer),
+            SwarmEvent::Undo { undo, era } => {
                 if era == self.era {
                     self.undo(undo);
                 }
             }
-            Event::Heal => self.heal(),
-            Event::Look => self.look(),
+            SwarmEvent::Heal => self.heal(),
+            SwarmEvent::Look => self.look(),
         }
     }
 
     /// The server, if it is still in this life.
-    pub(super) fn lives(&mut self, server: usize, life: u64) -> Option<&mut Server<W>> {
+    pub(super) fn lives(&mut self, server: usize, life: u64) -> Option<&mut SwarmServer<W>> {
         self.servers.get_mut(server).filter(|server| server.is_up() && server.life == life)
     }
 
@@ -351,14 +351,14 @@ impl<'w, W: Workload> World<'w, W> {
         let delay = self.dice.time(Duration::ZERO, self.mix.loop_delay);
         self.servers[i].pump_asked = true;
         let life = self.servers[i].life;
-        self.schedule.after(delay, Event::Pump { server: i, life });
+        self.schedule.after(delay, SwarmEvent::Pump { server: i, life });
     }
 
     fn ask_for_pump_now(&mut self, i: usize) {
         let (now, life, until) = (self.now(), self.servers[i].life, self.servers[i].frozen_until);
         if now < until {
             self.servers[i].pump_asked = true;
-            self.schedule.at(until, Event::Pump { server: i, life });
+            self.schedule.at(until, SwarmEvent::Pump { server: i, life });
         } else {
             self.pump(i);
         }

@@ -65,7 +65,7 @@ pub(crate) struct Shared {
     pub(crate) congestion_control: CongestionControl,
     tcp: bool,
     tcp_at_once: bool,
-    pub(crate) founding: founding::State,
+    pub(crate) founding: founding::FoundingState,
     /// Notified when the addresses of the peers are those of a committed membership.
     pub(crate) addresses_committed: watch::Sender<()>,
     /// Permits for the [`WIDE_CLIENTS`](clients::WIDE_CLIENTS).

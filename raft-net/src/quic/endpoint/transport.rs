@@ -122,7 +122,7 @@ impl QuicTransport {
             congestion_control,
             tcp,
             tcp_at_once,
-            founding: founding::State::default(),
+            founding: founding::FoundingState::default(),
             addresses_committed: watch::Sender::default(),
             wide_clients: Semaphore::new(WIDE_CLIENTS),
             sending: Semaphore::new(limits.max_snapshots),

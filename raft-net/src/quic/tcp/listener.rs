@@ -16,7 +16,7 @@ use tokio::sync::watch;
 
 use super::framing::{self, FramingError};
 use super::socket::Tunnels;
-use super::tunnel::{State, Tunnel};
+use super::tunnel::{Tunnel, TunnelState};
 use crate::ports::{LogLimit, Origin, Place, Places};
 use crate::quic::error::NetError;
 
@@ -74,7 +74,7 @@ struct Call {
     from: SocketAddr,
     tunnels: Arc<Tunnels>,
     strangers: Arc<Places>,
-    state: watch::Sender<State>,
+    state: watch::Sender<TunnelState>,
 }
 
 impl Call {

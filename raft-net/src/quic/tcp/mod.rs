@@ -11,4 +11,4 @@ mod tunnel;
 
 pub(crate) use self::listener::{accept, bind};
 pub(crate) use self::socket::{Tunnels, is_tunnel};
-pub(crate) use self::tunnel::Claim;
+pub(crate) use self::tunnel::TunnelGuard;

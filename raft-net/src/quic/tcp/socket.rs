@@ -19,7 +19,7 @@ use tokio::net::TcpSocket;
 use tokio::sync::{mpsc, watch};
 
 use super::framing;
-use super::tunnel::{Claim, Packet, Reader, State, Tunnel};
+use super::tunnel::{Packet, Reader, Tunnel, TunnelGuard, TunnelState};
 
 /// Packets of all tunnels that may wait for quinn. When there are more, the tunnels are not read.
 const INBOX: usize = 256;
@@ -106,7 +106,7 @@ impl Tunnels {
         mut to: SocketAddr,
         source: Option<IpAddr>,
         port: u16,
-    ) -> io::Result<Claim> {
+    ) -> io::Result<TunnelGuard> {
         to.set_ip(to.ip().to_canonical());
         let socket = if to.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
         if let Some(source) = source {
@@ -114,10 +114,10 @@ impl Tunnels {
         }
         let mut preface = BytesMut::new();
         framing::put_preface(&mut preface, port);
-        let state = watch::Sender::new(State { is_known: true, ..State::default() });
+        let state = watch::Sender::new(TunnelState { is_known: true, ..TunnelState::default() });
         let (tunnel, reader) = Tunnel::new(socket.connect(to).await?, preface, state)?;
         let registered = self.register(tunnel, to);
-        let claim = Claim::new(registered.address, &registered.tunnel);
+        let claim = TunnelGuard::new(registered.address, &registered.tunnel);
         tokio::spawn(async move {
             if let Err(error) = registered.run(reader).await {
                 tracing::debug!(address = %to, %error, "a TCP connection has failed");
@@ -131,8 +131,8 @@ impl Tunnels {
     }
 
     /// The tunnel of a QUIC connection with this remote address, if it has one.
-    pub(crate) fn claim(&self, address: SocketAddr) -> Option<Claim> {
-        Some(Claim::new(address, &*self.get(address)?))
+    pub(crate) fn claim(&self, address: SocketAddr) -> Option<TunnelGuard> {
+        Some(TunnelGuard::new(address, &*self.get(address)?))
     }
 
     /// Returns when the QUIC connection with this remote address has lost its tunnel. Over UDP it never returns.

@@ -31,7 +31,7 @@ const LINGER: Duration = Duration::from_secs(1);
 pub(super) type Packet = (SocketAddr, Bytes);
 
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct State {
+pub(super) struct TunnelState {
     /// This end has dialled, or the caller has been identified.
     pub(super) is_known: bool,
     /// Its QUIC connection is over.
@@ -47,7 +47,7 @@ pub(super) struct Tunnel {
     /// Notified when the kernel has not taken all of the queue.
     has_backlog: Notify,
     has_sent: AtomicBool,
-    pub(super) state: watch::Sender<State>,
+    pub(super) state: watch::Sender<TunnelState>,
 }
 
 /// The receiving half.
@@ -58,7 +58,11 @@ pub(super) struct Reader {
 
 impl Tunnel {
     /// `first` is sent before all packets.
-    pub(super) fn new(stream: TcpStream, first: BytesMut, state: watch::Sender<State>) -> io::Result<(Self, Reader)> {
+    pub(super) fn new(
+        stream: TcpStream,
+        first: BytesMut,
+        state: watch::Sender<TunnelState>,
+    ) -> io::Result<(Self, Reader)> {
         stream.set_nodelay(true)?;
         #[cfg(target_os = "linux")]
         if let Err(error) = socket2::SockRef::from(&stream).set_tcp_notsent_lowat(KERNEL_QUEUE_BYTES) {
@@ -154,7 +158,7 @@ impl Tunnel {
         }
     }
 
-    async fn wait_for(&self, condition: impl FnMut(&State) -> bool) {
+    async fn wait_for(&self, condition: impl FnMut(&TunnelState) -> bool) {
         // The sender is in `self`.
         let _ = self.state.subscribe().wait_for(condition).await;
     }
@@ -162,15 +166,15 @@ impl Tunnel {
 
 /// The use of a tunnel by a QUIC connection. Dropping the claim ends the tunnel.
 #[derive(Debug)]
-pub(crate) struct Claim {
+pub(crate) struct TunnelGuard {
     /// What quinn knows the tunnel by.
     pub(crate) address: SocketAddr,
-    state: Option<watch::Sender<State>>,
+    state: Option<watch::Sender<TunnelState>>,
 }
 
-impl Claim {
+impl TunnelGuard {
     pub(super) fn new(address: SocketAddr, tunnel: &Tunnel) -> Self {
-        Claim { address, state: Some(tunnel.state.clone()) }
+        TunnelGuard { address, state: Some(tunnel.state.clone()) }
     }
 
     /// Lifts the limits for strangers.
@@ -186,7 +190,7 @@ impl Claim {
     }
 }
 
-impl Drop for Claim {
+impl Drop for TunnelGuard {
     fn drop(&mut self) {
         if let Some(state) = &self.state {
             state.send_modify(|state| state.is_released = true);
@@ -260,7 +264,7 @@ mod tests {
             ended = &mut running => panic!("{ended:?}"),
             () = async {} => assert_eq!(arrived.len(), STRANGER_PACKETS),
         }
-        let claim = Claim::new(address, &tunnel);
+        let claim = TunnelGuard::new(address, &tunnel);
         claim.caller_is_known();
         running.await.unwrap();
         assert_eq!(arrived.len(), 2 * STRANGER_PACKETS);
@@ -270,7 +274,7 @@ mod tests {
     async fn a_tunnel_ends_when_it_is_released_or_nothing_is_sent() {
         for (is_released, idle) in [(true, DAY), (false, Duration::from_millis(1))] {
             let (tunnel, reader, other) = tunnel().await;
-            let claim = Claim::new(other.local_addr().unwrap(), &tunnel);
+            let claim = TunnelGuard::new(other.local_addr().unwrap(), &tunnel);
             let (address, (inbox, _arrived)) = (claim.address, mpsc::channel(1));
             if is_released {
                 drop(claim);

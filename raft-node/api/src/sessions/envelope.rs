@@ -30,7 +30,7 @@ pub enum Envelope<'a> {
 /// What the proposer of an [`Envelope`] gets.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[doc(hidden)]
-pub enum Answer<'a> {
+pub enum SessionAnswer<'a> {
     /// The machine's reply to the command, when it was carried out.
     Reply(#[serde(with = "serde_bytes", borrow)] &'a [u8]),
     Refused(Refused),
@@ -60,7 +60,7 @@ pub fn command_of(payload: &[u8]) -> Option<&[u8]> {
     }
 }
 
-impl<'a> Answer<'a> {
+impl<'a> SessionAnswer<'a> {
     pub fn encode(&self) -> Vec<u8> {
         encode(self, Vec::new())
     }
@@ -101,23 +101,23 @@ impl Sessions<Vec<u8>> {
                 replies.push(&apply(entry.payload)?);
                 return Ok(());
             }
-            Some(Envelope::Open) => Answer::Opened { session: self.register(entry.id()) },
+            Some(Envelope::Open) => SessionAnswer::Opened { session: self.register(entry.id()) },
             Some(Envelope::End { session }) => {
                 self.end(session);
-                Answer::Ended
+                SessionAnswer::Ended
             }
             Some(Envelope::Command { ticket, command }) => match self.admit(ticket, entry.id()) {
                 Ok(Some(answer)) => {
                     replies.push(answer);
                     return Ok(());
                 }
-                Err(refused) => Answer::Refused(refused),
+                Err(refused) => SessionAnswer::Refused(refused),
                 Ok(None) => {
                     let reply = apply(command)?;
-                    let answer = Answer::Reply(&reply).encode();
+                    let answer = SessionAnswer::Reply(&reply).encode();
                     replies.push(&answer);
                     let is_short = reply.len() <= self.limits.reply_bytes;
-                    let kept = if is_short { answer } else { Answer::Refused(Refused::ReplyTooLong).encode() };
+                    let kept = if is_short { answer } else { SessionAnswer::Refused(Refused::ReplyTooLong).encode() };
                     self.record(ticket, kept);
                     return Ok(());
                 }
@@ -148,15 +148,15 @@ mod tests {
             assert_eq!(Envelope::decode(bytes), None, "without the mark it is a command of somebody else");
             assert_eq!(Envelope::decode(&[&encoded[..], b"x"].concat()), None);
         }
-        let answers: [(Answer, &[u8]); 5] = [
-            (Answer::Reply(b"ok"), b"\x00\x02ok"),
-            (Answer::Refused(Refused::AlreadyAnswered), b"\x01\x01"),
-            (Answer::Refused(Refused::ReplyTooLong), b"\x01\x03"),
-            (Answer::Opened { session: 300 }, b"\x02\xac\x02"),
-            (Answer::Ended, b"\x03"),
+        let answers: [(SessionAnswer, &[u8]); 5] = [
+            (SessionAnswer::Reply(b"ok"), b"\x00\x02ok"),
+            (SessionAnswer::Refused(Refused::AlreadyAnswered), b"\x01\x01"),
+            (SessionAnswer::Refused(Refused::ReplyTooLong), b"\x01\x03"),
+            (SessionAnswer::Opened { session: 300 }, b"\x02\xac\x02"),
+            (SessionAnswer::Ended, b"\x03"),
         ];
         for (answer, bytes) in answers {
-            assert_eq!((&answer.encode()[..], Answer::decode(bytes)), (bytes, Some(answer)));
+            assert_eq!((&answer.encode()[..], SessionAnswer::decode(bytes)), (bytes, Some(answer)));
         }
     }
 }

@@ -12,7 +12,7 @@ mod once;
 mod session;
 mod table;
 
-pub use envelope::{Answer, Envelope, command_of};
+pub use envelope::{Envelope, SessionAnswer, command_of};
 pub use once::Once;
 pub use session::{Route, Session, SessionError, has_expired};
 pub use table::{Refused, SessionLimits, Sessions, Ticket, first_serial};

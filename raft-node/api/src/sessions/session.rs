@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use super::envelope::{Answer, Envelope};
+use super::envelope::{Envelope, SessionAnswer};
 use super::{Refused, Ticket, first_serial};
 
 /// A way to the state machine, for a command that may arrive more than once.
@@ -16,7 +16,7 @@ pub trait Route: Sync {
 
 /// Whether this is the reply to a command whose session is not known any more. If the command was repeated on its way, nobody can tell what came of the first copy.
 pub fn has_expired(reply: &[u8]) -> bool {
-    matches!(Answer::decode(reply), Some(Answer::Refused(Refused::SessionExpired)))
+    matches!(SessionAnswer::decode(reply), Some(SessionAnswer::Refused(Refused::SessionExpired)))
 }
 
 /// Why a [`Session`] has no reply for its caller.
@@ -53,9 +53,9 @@ impl Session {
     /// See [`SessionError`]. If one was opened all the same, it is never used, and gives way to others one day.
     pub async fn open<R: Route>(route: &R) -> Result<Self, SessionError<R::Error>> {
         let reply = route.send(Envelope::Open.encode()).await.map_err(SessionError::NoReply)?;
-        match Answer::decode(&reply) {
+        match SessionAnswer::decode(&reply) {
             // Serial numbers begin at 1, so this command is refused if `retry` is called before anything was proposed.
-            Some(Answer::Opened { session }) => {
+            Some(SessionAnswer::Opened { session }) => {
                 Ok(Session { id: session, serial: first_serial(), newest: stamp(session, 0, &[]) })
             }
             _ => Err(SessionError::Unknown),
@@ -87,9 +87,9 @@ impl Session {
     /// See [`SessionError`].
     pub async fn retry<R: Route>(&self, route: &R) -> Result<Bytes, SessionError<R::Error>> {
         let reply = route.send(self.newest.clone()).await.map_err(SessionError::NoReply)?;
-        match Answer::decode(&reply) {
-            Some(Answer::Reply(machines)) => Ok(reply.slice_ref(machines)),
-            Some(Answer::Refused(refused)) => Err(refused.into()),
+        match SessionAnswer::decode(&reply) {
+            Some(SessionAnswer::Reply(machines)) => Ok(reply.slice_ref(machines)),
+            Some(SessionAnswer::Refused(refused)) => Err(refused.into()),
             _ => Err(SessionError::Unknown),
         }
     }

@@ -43,7 +43,7 @@ impl Source {
     }
 }
 
-struct Queue {
+struct HashQueue {
     /// The requests that wait, or are being served.
     length: usize,
     turns: Arc<Semaphore>,
@@ -51,13 +51,13 @@ struct Queue {
 
 pub(crate) struct Passwords {
     /// No queue is empty.
-    queues: Mutex<HashMap<Source, Queue>>,
+    queues: Mutex<HashMap<Source, HashQueue>>,
     threads: usize,
     cost: u32,
 }
 
 /// A place in the queues.
-pub(crate) struct Place {
+pub(crate) struct QueueSlot {
     passwords: Arc<Passwords>,
     from: SocketAddr,
     turns: [Arc<Semaphore>; 3],
@@ -69,7 +69,7 @@ impl Passwords {
         Arc::new(Passwords { queues: Mutex::default(), threads, cost })
     }
 
-    pub(crate) fn enter(self: &Arc<Self>, from: SocketAddr) -> Result<Place, Status> {
+    pub(crate) fn enter(self: &Arc<Self>, from: SocketAddr) -> Result<QueueSlot, Status> {
         let sources = Source::all_of(from);
         let mut queues = self.queues.lock();
         if sources.iter().any(|source| queues.get(source).is_some_and(|queue| queue.length >= source.limit())) {
@@ -77,16 +77,16 @@ impl Passwords {
             return Err(status(Code::Unavailable, "too many logins at once"));
         }
         let turns = sources.map(|source| {
-            let empty = || Queue { length: 0, turns: Arc::new(Semaphore::new(self.threads)) };
+            let empty = || HashQueue { length: 0, turns: Arc::new(Semaphore::new(self.threads)) };
             let queue = queues.entry(source).or_insert_with(empty);
             queue.length += 1;
             queue.turns.clone()
         });
-        Ok(Place { passwords: self.clone(), from, turns })
+        Ok(QueueSlot { passwords: self.clone(), from, turns })
     }
 }
 
-impl Place {
+impl QueueSlot {
     pub(crate) async fn hash(self, password: String) -> Result<PasswordHash, Status> {
         if password.len() > MAX_BYTES {
             return Err(status(Code::InvalidArgument, format!("a password may have at most {MAX_BYTES} bytes")));
@@ -124,7 +124,7 @@ impl Place {
     }
 }
 
-impl Drop for Place {
+impl Drop for QueueSlot {
     fn drop(&mut self) {
         let mut queues = self.passwords.queues.lock();
         for source in Source::all_of(self.from) {

@@ -1,7 +1,7 @@
 //! Makes a snapshot that etcd restores from the state of a store.
 //!
 //! etcd's records are in the order of their revisions, and so are the separate values of format 4. So the file is planned
-//! from the keys alone, and these values pass through. Values of older formats come with their keys, and wait in a
+//! from the keys alone, and these values pass through. ValueReader of older formats come with their keys, and wait in a
 //! temporary file.
 
 use std::collections::BTreeMap;
@@ -13,7 +13,7 @@ use std::path::Path;
 use prost::Message as _;
 use raft_node_etcd_proto::mvccpb;
 use raft_node_kv::commands::{ChangeId, KeyValue};
-use raft_node_kv::export::{self as state, Exported, Separate, Values};
+use raft_node_kv::export::{self as state, Exported, Separate, ValueReader};
 use raft_node_runtime::Reserve;
 
 use super::bolt::{Entries, Pairs, Writer};
@@ -187,7 +187,7 @@ impl<'a> Spill<'a> {
 /// The bucket `key`.
 struct Changes<'a> {
     plan: Plan<'a>,
-    values: Values<'a>,
+    values: ValueReader<'a>,
 }
 
 impl Entries for Changes<'_> {

@@ -60,11 +60,11 @@ pub(super) struct Snapshot {
     #[prost(bytes = "bytes", tag = "1")]
     pub(super) tree: Bytes,
     #[prost(message, required, tag = "2")]
-    pub(super) metadata: Metadata,
+    pub(super) metadata: SnapshotMetadata,
 }
 
 #[derive(Message)]
-pub(super) struct Metadata {
+pub(super) struct SnapshotMetadata {
     #[prost(message, required, tag = "1")]
     pub(super) members: ConfState,
     #[prost(uint64, tag = "2")]

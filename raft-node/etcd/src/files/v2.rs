@@ -41,16 +41,16 @@ impl Request {
 }
 
 #[derive(Deserialize)]
-struct Tree {
+struct V2Tree {
     #[serde(rename = "Root")]
-    root: Node,
+    root: V2Node,
 }
 
 #[derive(Deserialize)]
-struct Node {
+struct V2Node {
     /// `None` for a key.
     #[serde(rename = "Children")]
-    children: Option<BTreeMap<String, Node>>,
+    children: Option<BTreeMap<String, V2Node>>,
 }
 
 /// The paths of the keys that exist.
@@ -60,7 +60,7 @@ pub(super) struct Keys(BTreeSet<String>);
 impl Keys {
     /// The keys in the `tree` of a snapshot. `None` if it cannot be decoded.
     pub(super) fn of_tree(tree: &[u8]) -> Option<Keys> {
-        let Tree { root } = serde_json::from_slice(tree).ok()?;
+        let V2Tree { root } = serde_json::from_slice(tree).ok()?;
         let (mut keys, mut unvisited) = (Keys::default(), vec![(String::new(), root)]);
         while let Some((path, node)) = unvisited.pop() {
             match node.children {

@@ -27,7 +27,7 @@ const CONF_CHANGE: i32 = 1;
 const MAX_RECORD: u64 = 64 << 20;
 
 #[derive(Message)]
-struct Record {
+struct WalRecord {
     #[prost(int64, tag = "1")]
     kind: i64,
     #[prost(uint32, tag = "2")]
@@ -37,7 +37,7 @@ struct Record {
 }
 
 #[derive(Clone, Copy, Message)]
-pub(super) struct Metadata {
+pub(super) struct WalMetadata {
     #[prost(uint64, tag = "1")]
     pub(super) member: u64,
     #[prost(uint64, tag = "2")]
@@ -57,7 +57,7 @@ struct Entry {
 }
 
 #[derive(Message)]
-struct Snapshot {
+struct WalSnapshot {
     #[prost(uint64, tag = "1")]
     index: u64,
     #[prost(uint64, tag = "2")]
@@ -67,7 +67,7 @@ struct Snapshot {
 /// What one file or more say.
 #[derive(Debug, Default)]
 pub(super) struct Summary {
-    pub(super) metadata: Option<Metadata>,
+    pub(super) metadata: Option<WalMetadata>,
     /// The highest of any entry or snapshot.
     pub(super) term: u64,
     pub(super) last_index: u64,
@@ -96,7 +96,7 @@ impl Summary {
                 METADATA => self.metadata = Some(decode(record.data)?),
                 ENTRY => self.add_entry(decode(record.data)?)?,
                 SNAPSHOT => {
-                    let Snapshot { index, term } = decode(record.data)?;
+                    let WalSnapshot { index, term } = decode(record.data)?;
                     if index > self.last_index {
                         self.complete_after = index;
                     }
@@ -143,7 +143,7 @@ fn decode<T: Message + Default>(bytes: Bytes) -> Result<T, Error> {
     T::decode(bytes).map_err(|_| damaged("a record of its log cannot be decoded"))
 }
 
-fn next_record(file: &mut impl BufRead) -> Result<Option<Record>, Error> {
+fn next_record(file: &mut impl BufRead) -> Result<Option<WalRecord>, Error> {
     if file.fill_buf()?.is_empty() {
         return Ok(None);
     }

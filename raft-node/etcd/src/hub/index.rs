@@ -6,10 +6,10 @@ use bytes::Bytes;
 use raft_node_kv::commands::KeyRange;
 use rb_interval_map::{Interval, IntervalMap};
 
-use super::Token;
+use super::WatcherId;
 
 /// The watchers of the same keys. It is never empty.
-pub(super) type Group<W> = HashMap<Token, W>;
+pub(super) type Group<W> = HashMap<WatcherId, W>;
 
 pub(super) struct Index<W> {
     of_key: HashMap<Bytes, Group<W>>,
@@ -48,7 +48,7 @@ impl<W> Index<W> {
     }
 
     /// A watcher of an empty range is not kept, since no change concerns it.
-    pub(super) fn insert(&mut self, keys: &KeyRange, token: Token, watcher: W) {
+    pub(super) fn insert(&mut self, keys: &KeyRange, token: WatcherId, watcher: W) {
         if keys.is_one() {
             self.of_key.entry(keys.start.clone()).or_default().insert(token, watcher);
         } else if let Some(interval) = interval_of(keys) {
@@ -56,7 +56,7 @@ impl<W> Index<W> {
         }
     }
 
-    pub(super) fn remove(&mut self, keys: &KeyRange, token: Token) {
+    pub(super) fn remove(&mut self, keys: &KeyRange, token: WatcherId) {
         let empties = |group: &mut Group<W>| group.remove(&token).is_some() && group.is_empty();
         if keys.is_one() {
             if self.of_key.get_mut(&keys.start).is_some_and(empties) {
@@ -90,7 +90,7 @@ impl<W> Index<W> {
         groups
     }
 
-    pub(super) fn into_watchers(self) -> impl Iterator<Item = (Token, W)> {
+    pub(super) fn into_watchers(self) -> impl Iterator<Item = (WatcherId, W)> {
         let of_range = self.of_range.into_iter().map(|(_, group)| group);
         self.of_key.into_values().chain(of_range).flatten()
     }
@@ -115,7 +115,7 @@ mod tests {
             steps in prop::collection::vec((0..100u64, key(), key(), prop::collection::btree_set(key(), 1..4)), 0..300)
         ) {
             let mut index = Index::default();
-            let mut model = BTreeMap::<Token, KeyRange>::new();
+            let mut model = BTreeMap::<WatcherId, KeyRange>::new();
             for (token, start, end, changed) in steps {
                 let keys = KeyRange { start, end };
                 if let Some(keys) = model.remove(&token) {

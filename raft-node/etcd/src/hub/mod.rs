@@ -32,7 +32,7 @@ const ALL_QUEUES_BYTES: usize = 128 << 20;
 const PAUSE: Duration = Duration::from_millis(50);
 
 /// Tells a watcher from all others of the node.
-pub(super) type Token = u64;
+pub(super) type WatcherId = u64;
 
 pub(super) struct Hub {
     kv_service: Arc<KvService>,

@@ -12,7 +12,7 @@ use tokio::sync::mpsc;
 
 use super::synced::{self, Mark, Queue};
 use super::unsynced::{self, Backlog};
-use super::{Hub, PAUSE, Token};
+use super::{Hub, PAUSE, WatcherId};
 use crate::base::budget::{Budget, Charge};
 
 /// Most watchers of a node.
@@ -24,18 +24,18 @@ static LAST_TOKEN: AtomicU64 = AtomicU64::new(0);
 
 pub(crate) struct Subscription {
     hub: Arc<Hub>,
-    watchers: HashMap<Token, Watcher>,
+    watchers: HashMap<WatcherId, SubscribedWatcher>,
     queue: Arc<Queue>,
-    queued: mpsc::UnboundedReceiver<synced::Item>,
+    queued: mpsc::UnboundedReceiver<synced::SyncedItem>,
     backlog: Arc<Backlog>,
-    read: mpsc::UnboundedReceiver<(Token, unsynced::Item)>,
+    read: mpsc::UnboundedReceiver<(WatcherId, unsynced::CatchUpItem)>,
     /// Whether the last delivery came from the backlog, which so gets room again.
     has_taken_backlog: bool,
     buffered: Arc<Budget>,
     marks: u64,
 }
 
-struct Watcher {
+struct SubscribedWatcher {
     keys: KeyRange,
     with_previous: bool,
     /// The number of marks before it was synced, and the first revision that it lacked then.
@@ -44,11 +44,11 @@ struct Watcher {
 
 pub(crate) enum Delivery {
     /// Whole revisions, in order. They count until the charge is dropped.
-    Changes(Token, Arc<[Arc<Change>]>, Charge),
+    Changes(WatcherId, Arc<[Arc<Change>]>, Charge),
     /// The changes that the watcher needs next are gone, and so is the watcher.
-    Compacted(Token),
+    Compacted(WatcherId),
     /// The watcher is gone, because its changes in this revision are too many for one response.
-    TooLarge(Token, i64),
+    TooLarge(WatcherId, i64),
     Mark(Mark),
 }
 
@@ -64,7 +64,7 @@ impl Subscription {
     }
 
     /// Watches keys from a revision on. Changes may have what they have replaced even if that is not asked for.
-    pub(crate) fn add(&mut self, keys: &KeyRange, from: i64, with_previous: bool) -> Result<Token, Error> {
+    pub(crate) fn add(&mut self, keys: &KeyRange, from: i64, with_previous: bool) -> Result<WatcherId, Error> {
         if self.hub.metrics.watchers.get() >= MAX_WATCHERS {
             return Err(Error::Busy);
         }
@@ -75,12 +75,12 @@ impl Subscription {
         let token = LAST_TOKEN.fetch_add(1, Relaxed) + 1;
         // A copy, or the whole buffer that the request came in would stay.
         let keys = KeyRange { start: Bytes::copy_from_slice(&keys.start), end: Bytes::copy_from_slice(&keys.end) };
-        self.watchers.insert(token, Watcher { keys, with_previous, synced: None });
+        self.watchers.insert(token, SubscribedWatcher { keys, with_previous, synced: None });
         self.sync(token, from.max(1));
         Ok(token)
     }
 
-    pub(crate) fn remove(&mut self, token: Token) {
+    pub(crate) fn remove(&mut self, token: WatcherId) {
         let Some(watcher) = self.watchers.remove(&token) else { return };
         self.hub.unsynced.lock().remove(token);
         let mut synced = self.hub.synced.lock();
@@ -92,13 +92,13 @@ impl Subscription {
     }
 
     /// Makes a watcher synced, unless it is too far behind.
-    fn sync(&mut self, token: Token, from: i64) {
+    fn sync(&mut self, token: WatcherId, from: i64) {
         let Some(watcher) = self.watchers.get_mut(&token) else { return };
         let mut synced = self.hub.synced.lock();
         if synced.next_revision().is_none() {
             self.hub.synced_changed.notify_one();
         }
-        let added = synced::Watcher { keys: watcher.keys.clone(), from, queue: self.queue.clone() };
+        let added = synced::SyncedWatcher { keys: watcher.keys.clone(), from, queue: self.queue.clone() };
         let is_synced = synced.add(token, added, self.hub.kv_service.progress().revision);
         drop(synced);
         if is_synced {
@@ -108,7 +108,7 @@ impl Subscription {
         }
     }
 
-    fn unsync(&mut self, token: Token, from: i64) {
+    fn unsync(&mut self, token: WatcherId, from: i64) {
         let Some(watcher) = self.watchers.get_mut(&token) else { return };
         watcher.synced = None;
         self.hub.unsynced.lock().add(token, watcher.keys.clone(), from, watcher.with_previous, self.backlog.clone());
@@ -122,7 +122,7 @@ impl Subscription {
     }
 
     /// Whether a watcher has had all its changes up to a mark that was just delivered, and none after it.
-    pub(crate) fn has_reached(&self, token: Token, mark: Mark) -> bool {
+    pub(crate) fn has_reached(&self, token: WatcherId, mark: Mark) -> bool {
         let synced = self.watchers.get(&token).and_then(|watcher| watcher.synced);
         synced.is_some_and(|(marks, from)| marks < mark.number && from - 1 <= mark.revision)
     }
@@ -148,33 +148,33 @@ impl Subscription {
         }
     }
 
-    fn take_queued(&mut self, item: synced::Item) -> Option<Delivery> {
+    fn take_queued(&mut self, item: synced::SyncedItem) -> Option<Delivery> {
         match item {
-            synced::Item::Changes(token, changes, charge) => {
+            synced::SyncedItem::Changes(token, changes, charge) => {
                 self.watchers.contains_key(&token).then_some(Delivery::Changes(token, changes, charge))
             }
-            synced::Item::Behind(token, from) => {
+            synced::SyncedItem::Behind(token, from) => {
                 self.unsync(token, from);
                 None
             }
-            synced::Item::Mark(mark) => Some(Delivery::Mark(mark)),
+            synced::SyncedItem::Mark(mark) => Some(Delivery::Mark(mark)),
         }
     }
 
-    fn take_read(&mut self, token: Token, item: unsynced::Item) -> Result<Option<Delivery>, Error> {
+    fn take_read(&mut self, token: WatcherId, item: unsynced::CatchUpItem) -> Result<Option<Delivery>, Error> {
         self.has_taken_backlog = true;
         let last = match item {
             _ if !self.watchers.contains_key(&token) => return Ok(None),
-            unsynced::Item::Changes(changes, charge) => {
+            unsynced::CatchUpItem::Changes(changes, charge) => {
                 return Ok(Some(Delivery::Changes(token, changes.into(), charge)));
             }
-            unsynced::Item::CaughtUp(next) => {
+            unsynced::CatchUpItem::CaughtUp(next) => {
                 self.sync(token, next);
                 return Ok(None);
             }
-            unsynced::Item::Failed(Error::Refused(Failure::Compacted)) => Delivery::Compacted(token),
-            unsynced::Item::Failed(error) => return Err(error),
-            unsynced::Item::TooLarge(revision) => Delivery::TooLarge(token, revision),
+            unsynced::CatchUpItem::Failed(Error::Refused(Failure::Compacted)) => Delivery::Compacted(token),
+            unsynced::CatchUpItem::Failed(error) => return Err(error),
+            unsynced::CatchUpItem::TooLarge(revision) => Delivery::TooLarge(token, revision),
         };
         self.remove(token);
         Ok(Some(last))

@@ -7,7 +7,7 @@ use raft_node_kv::Detail;
 use raft_node_kv::commands::{Change, Changes, KeyRange};
 use tokio::sync::mpsc;
 
-use super::Token;
+use super::WatcherId;
 use super::by_key::{ByKey, bytes_of};
 use super::index::Index;
 use crate::base::budget::{Budget, Charge};
@@ -26,12 +26,12 @@ pub(super) struct Synced {
     recent: VecDeque<Arc<Change>>,
     recent_from: i64,
     recent_bytes: usize,
-    watchers: Index<Watcher>,
+    watchers: Index<SyncedWatcher>,
     /// The node's watchers that want previous values, synced or not.
     wanting_previous: usize,
 }
 
-pub(super) struct Watcher {
+pub(super) struct SyncedWatcher {
     pub(super) keys: KeyRange,
     /// Earlier changes are not for this watcher.
     pub(super) from: i64,
@@ -40,15 +40,15 @@ pub(super) struct Watcher {
 
 /// Besides the changes, which the budget limits, it holds one item for each watcher at most, and one mark.
 pub(super) struct Queue {
-    pub(super) items: mpsc::UnboundedSender<Item>,
+    pub(super) items: mpsc::UnboundedSender<SyncedItem>,
     pub(super) budget: Arc<Budget>,
 }
 
-pub(super) enum Item {
+pub(super) enum SyncedItem {
     /// The watchers of the same keys share the changes.
-    Changes(Token, Arc<[Arc<Change>]>, Charge),
+    Changes(WatcherId, Arc<[Arc<Change>]>, Charge),
     /// The watcher is not synced any more, and lacks the changes from this revision on.
-    Behind(Token, i64),
+    Behind(WatcherId, i64),
     Mark(Mark),
 }
 
@@ -59,13 +59,14 @@ pub(crate) struct Mark {
     pub(crate) revision: i64,
 }
 
-impl Watcher {
+impl SyncedWatcher {
     /// Queues changes. Returns `false` if the watcher has fallen behind instead.
-    fn send(&self, token: Token, changes: Arc<[Arc<Change>]>) -> bool {
+    fn send(&self, token: WatcherId, changes: Arc<[Arc<Change>]>) -> bool {
         let Some(first) = changes.first().map(|change| change.current.mod_revision) else { return true };
         let charge = self.queue.budget.charge(bytes_of(&changes));
         let stays = charge.is_some();
-        let item = charge.map_or(Item::Behind(token, first), |charge| Item::Changes(token, changes, charge));
+        let item =
+            charge.map_or(SyncedItem::Behind(token, first), |charge| SyncedItem::Changes(token, changes, charge));
         // A subscription that is gone has taken its watchers along.
         let _ = self.queue.items.send(item);
         stays
@@ -104,7 +105,7 @@ impl Synced {
     }
 
     /// Adds a watcher. Returns `false` if it is too far behind the store's revision, which is `applied`.
-    pub(super) fn add(&mut self, token: Token, watcher: Watcher, applied: i64) -> bool {
+    pub(super) fn add(&mut self, token: WatcherId, watcher: SyncedWatcher, applied: i64) -> bool {
         if self.watchers.is_empty() {
             self.start_over((watcher.from - 1).clamp((applied - REWIND).max(0), applied));
         }
@@ -120,13 +121,13 @@ impl Synced {
         true
     }
 
-    pub(super) fn remove(&mut self, token: Token, keys: &KeyRange) {
+    pub(super) fn remove(&mut self, token: WatcherId, keys: &KeyRange) {
         self.watchers.remove(keys, token);
     }
 
     /// Puts a mark into a queue, behind all that was sent so far.
     pub(super) fn mark(&self, queue: &Queue, number: u64) {
-        let _ = queue.items.send(Item::Mark(Mark { number, revision: self.revision }));
+        let _ = queue.items.send(SyncedItem::Mark(Mark { number, revision: self.revision }));
     }
 
     /// Hands out the changes after `revision`. Returns how many watchers have fallen behind.
@@ -162,7 +163,7 @@ impl Synced {
     /// Lets all watchers fall behind, for changes that cannot be handed out.
     pub(super) fn dismiss_all(&mut self) {
         for (token, watcher) in std::mem::take(&mut self.watchers).into_watchers() {
-            let _ = watcher.queue.items.send(Item::Behind(token, watcher.from.max(self.revision + 1)));
+            let _ = watcher.queue.items.send(SyncedItem::Behind(token, watcher.from.max(self.revision + 1)));
         }
     }
 }

@@ -10,7 +10,7 @@ use raft_node_kv::commands::{Change, ChangeId, ChangeSlice, Failure, KeyRange, r
 use raft_node_kv::service::{Done, Error};
 use tokio::sync::mpsc;
 
-use super::Token;
+use super::WatcherId;
 use super::by_key::{ByKey, bytes_of};
 use crate::base::budget::{Budget, Charge};
 
@@ -21,14 +21,14 @@ const MAX_REVISION_BYTES: usize = 512 << 20;
 
 /// What was read for the watchers of one subscription. The budget limits it.
 pub(super) struct Backlog {
-    pub(super) items: mpsc::UnboundedSender<(Token, Item)>,
+    pub(super) items: mpsc::UnboundedSender<(WatcherId, CatchUpItem)>,
     pub(super) budget: Arc<Budget>,
     /// That of the connection, of which `budget` is a part. A single revision may need so much.
     pub(super) buffered: Arc<Budget>,
 }
 
 /// All but `Changes` are the last that a watcher gets here.
-pub(super) enum Item {
+pub(super) enum CatchUpItem {
     /// Whole revisions, in order.
     Changes(Vec<Arc<Change>>, Charge),
     /// It has had all that the store had. This revision is the next.
@@ -38,7 +38,7 @@ pub(super) enum Item {
     Failed(Error),
 }
 
-struct Watcher {
+struct UnsyncedWatcher {
     keys: KeyRange,
     with_previous: bool,
     /// The first change that it lacks.
@@ -52,7 +52,7 @@ struct Watcher {
     backlog: Arc<Backlog>,
 }
 
-impl Watcher {
+impl UnsyncedWatcher {
     fn has_room(&self) -> bool {
         !self.backlog.budget.is_half_used()
     }
@@ -66,7 +66,7 @@ impl Watcher {
         self.from == from || self.from > from && self.from.number == 0
     }
 
-    fn send(&self, token: Token, item: Item) {
+    fn send(&self, token: WatcherId, item: CatchUpItem) {
         // A subscription that is gone has taken its watchers along.
         let _ = self.backlog.items.send((token, item));
     }
@@ -76,27 +76,42 @@ impl Watcher {
 pub(super) struct Read {
     pub(super) query: request::ChangeSlice,
     from: ChangeId,
-    tokens: Vec<Token>,
+    tokens: Vec<WatcherId>,
 }
 
 #[derive(Default)]
 pub(super) struct Unsynced {
-    watchers: HashMap<Token, Watcher>,
+    watchers: HashMap<WatcherId, UnsyncedWatcher>,
     reads: u64,
     /// The one watcher that may go on with its revision although too much is buffered.
-    large: Option<Token>,
+    large: Option<WatcherId>,
 }
 
 impl Unsynced {
-    pub(super) fn add(&mut self, token: Token, keys: KeyRange, from: i64, with_previous: bool, backlog: Arc<Backlog>) {
+    pub(super) fn add(
+        &mut self,
+        token: WatcherId,
+        keys: KeyRange,
+        from: i64,
+        with_previous: bool,
+        backlog: Arc<Backlog>,
+    ) {
         let from = ChangeId::first_of(from);
         self.watchers.insert(
             token,
-            Watcher { keys, with_previous, from, partial: None, is_postponed: false, served: self.reads, backlog },
+            UnsyncedWatcher {
+                keys,
+                with_previous,
+                from,
+                partial: None,
+                is_postponed: false,
+                served: self.reads,
+                backlog,
+            },
         );
     }
 
-    pub(super) fn remove(&mut self, token: Token) {
+    pub(super) fn remove(&mut self, token: WatcherId) {
         self.watchers.remove(&token);
         self.large.take_if(|large| *large == token);
     }
@@ -112,7 +127,8 @@ impl Unsynced {
 
     /// `None`: no client has room.
     pub(super) fn next_read(&mut self) -> Option<Read> {
-        let is_ready = |watcher: &Watcher| watcher.is_ready() && !(watcher.is_postponed && self.large.is_some());
+        let is_ready =
+            |watcher: &UnsyncedWatcher| watcher.is_ready() && !(watcher.is_postponed && self.large.is_some());
         let mut ready: Vec<_> = self.watchers.iter().filter(|(_, watcher)| is_ready(watcher)).collect();
         let first = if self.reads.is_multiple_of(2) {
             ready.iter().min_by_key(|(_, watcher)| watcher.from)
@@ -139,7 +155,7 @@ impl Unsynced {
         for &token in &read.tokens {
             let last = self.advance(token, &by_key, next).or_else(|| {
                 let from = self.watchers.get(&token)?.from;
-                (from.revision > revision).then_some(Item::CaughtUp(from.revision))
+                (from.revision > revision).then_some(CatchUpItem::CaughtUp(from.revision))
             });
             if let Some(item) = last {
                 self.end(token, item);
@@ -151,18 +167,18 @@ impl Unsynced {
         let concerns_all = *error != Error::Refused(Failure::Compacted);
         for &token in &read.tokens {
             if self.watchers.get(&token).is_some_and(|watcher| concerns_all || watcher.from == read.from) {
-                self.end(token, Item::Failed(error.clone()));
+                self.end(token, CatchUpItem::Failed(error.clone()));
             }
         }
     }
 
-    fn end(&mut self, token: Token, item: Item) {
+    fn end(&mut self, token: WatcherId, item: CatchUpItem) {
         self.watchers.get(&token).inspect(|watcher| watcher.send(token, item));
         self.remove(token);
     }
 
     /// Gives a watcher its part of the changes before `next`, if its client has room. Returns why it must end.
-    fn advance(&mut self, token: Token, by_key: &ByKey, next: ChangeId) -> Option<Item> {
+    fn advance(&mut self, token: WatcherId, by_key: &ByKey, next: ChangeId) -> Option<CatchUpItem> {
         let watcher = self.watchers.get_mut(&token).filter(|watcher| watcher.from < next)?;
         let own = by_key.of(&watcher.keys, watcher.from.revision);
         if !own.is_empty() && !watcher.is_ready() {
@@ -179,10 +195,10 @@ impl Unsynced {
         }
         let charge = watcher.backlog.budget.force(bytes);
         if next.number == 0 {
-            watcher.send(token, Item::Changes(changes, charge));
+            watcher.send(token, CatchUpItem::Changes(changes, charge));
             self.large.take_if(|large| *large == token);
         } else if bytes > MAX_REVISION_BYTES {
-            return Some(Item::TooLarge(next.revision));
+            return Some(CatchUpItem::TooLarge(next.revision));
         } else if !watcher.backlog.buffered.is_half_used() || *self.large.get_or_insert(token) == token {
             watcher.partial = Some((changes, charge));
         } else {

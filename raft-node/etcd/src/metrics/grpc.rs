@@ -46,11 +46,11 @@ const CLIENT_VERSIONS: [&str; 11] = ["unknown", "3.0", "3.1", "3.2", "3.3", "3.4
 
 pub(crate) const UNARY: &str = "unary";
 
-type Labels = Vec<(&'static str, &'static str)>;
+type MethodLabels = Vec<(&'static str, &'static str)>;
 
 #[derive(Debug)]
 struct Method {
-    labels: Labels,
+    labels: MethodLabels,
     started: Counter,
     handled: [Counter; CODES.len()],
     seconds: Histogram,
@@ -106,7 +106,7 @@ impl GrpcMetrics {
     }
 
     pub(crate) fn register(&self, registry: &mut Registry) {
-        let (started, handled) = <(Family<Labels, Counter>, Family<Labels, Counter>)>::default();
+        let (started, handled) = <(Family<MethodLabels, Counter>, Family<MethodLabels, Counter>)>::default();
         let mut seconds = Histograms(Vec::new());
         for method in &self.methods {
             started.get_or_create(&method.labels).inc_by(method.started.get());
@@ -120,7 +120,7 @@ impl GrpcMetrics {
         registry.register("grpc_server_started", "Calls that have begun", started);
         registry.register("grpc_server_handled", "Calls that have ended", handled);
         registry.register("grpc_server_handling_seconds", "How long they have taken", seconds);
-        let by_client = Family::<Labels, Counter>::default();
+        let by_client = Family::<MethodLabels, Counter>::default();
         for (version, counts) in CLIENT_VERSIONS.into_iter().zip(&self.by_client) {
             for (kind, count) in [UNARY, "stream"].into_iter().zip(counts) {
                 if count.get() > 0 || version == CLIENT_VERSIONS[0] {

@@ -156,7 +156,7 @@ impl Port {
         let (verdicts, verdict) = watch::channel(Some(Unavailable::Starting));
         runtime.spawn(availability::follow(node.clone(), verdicts));
         let (failed, failures) = mpsc::channel(1);
-        let listener = Listener {
+        let listener = Acceptor {
             passwords: Passwords::new(config.options.bcrypt_cost),
             backups: Arc::new(Semaphore::new(MAX_BACKUPS)),
             config,
@@ -197,7 +197,7 @@ impl Server {
 }
 
 /// Opens and closes the port.
-struct Listener {
+struct Acceptor {
     config: PortSettings,
     url: String,
     reserved: Vec<Reserved>,
@@ -215,7 +215,7 @@ struct Listener {
     warnings: Arc<Warnings>,
 }
 
-impl Listener {
+impl Acceptor {
     async fn run(self, mut verdict: watch::Receiver<Option<Unavailable>>) {
         loop {
             let current = *verdict.borrow_and_update();

@@ -24,7 +24,7 @@ use super::format::{Format, Message, Response};
 use super::join::joined;
 use super::reply;
 use super::reply::{Reply, Unsent};
-use super::request::{Compression, Encoded, Reader};
+use super::request::{Compression, EncodedRequest, RequestReader};
 use crate::api::{Client, Messages, SMALL_BYTES};
 use crate::base::blocking;
 use crate::base::budget::Charge;
@@ -62,14 +62,14 @@ pub(crate) struct Call {
 }
 
 /// Hands the next data of a body to the reader. Returns `false` at its end.
-async fn read_more(body: &mut RequestBody, reader: &mut Reader) -> Result<bool, Status> {
+async fn read_more(body: &mut RequestBody, reader: &mut RequestReader) -> Result<bool, Status> {
     let Some(data) = body.next().await else { return Ok(false) };
     reader.push(&data.map_err(|error| Status::new(Code::Cancelled, error.to_string()))?);
     Ok(true)
 }
 
 /// [`read_more`] for a request that has begun.
-async fn read_rest(body: &mut RequestBody, reader: &mut Reader) -> Result<bool, Status> {
+async fn read_rest(body: &mut RequestBody, reader: &mut RequestReader) -> Result<bool, Status> {
     timeout(CLIENT_TIMEOUT, read_more(body, reader)).await.map_err(|_| Error::TimedOut)?
 }
 
@@ -77,7 +77,7 @@ struct Requests {
     /// There until the first request has arrived.
     call: Option<Arc<Call>>,
     body: RequestBody,
-    reader: Reader,
+    reader: RequestReader,
     /// Bytes that were read and decoded since the stream last let other calls run.
     work: usize,
 }
@@ -141,8 +141,8 @@ impl Call {
     }
 
     /// Reads the one request of a call. It counts as buffered from its first byte on, which tonic's reader would not allow.
-    async fn encoded_request(&mut self, mut body: RequestBody) -> Result<(Encoded, Option<Charge>), Status> {
-        let mut reader = Reader::new(self.format, self.compression, self.client.api.max_request_bytes);
+    async fn encoded_request(&mut self, mut body: RequestBody) -> Result<(EncodedRequest, Option<Charge>), Status> {
+        let mut reader = RequestReader::new(self.format, self.compression, self.client.api.max_request_bytes);
         let mut charge = None;
         let awaiting = self.client.activity.awaiting();
         let mut before = 0;
@@ -177,7 +177,7 @@ impl Call {
 
     /// Reads a stream of requests.
     pub(crate) fn requests<T: Message>(self: Arc<Self>, body: RequestBody) -> Messages<T> {
-        let reader = Reader::new(self.format, self.compression, MAX_STREAMED);
+        let reader = RequestReader::new(self.format, self.compression, MAX_STREAMED);
         let requests = Requests { call: Some(self), body, reader, work: 0 };
         stream::try_unfold(requests, |mut requests| async move { Ok(requests.next().await?.map(|it| (it, requests))) })
             .boxed()

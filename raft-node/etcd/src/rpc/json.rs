@@ -17,7 +17,7 @@ const MAX_OBJECTS: usize = 2 * MAX_TOTAL + 1;
 const MAX_VALUES: usize = 16 * MAX_TOTAL;
 
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum Error {
+pub(crate) enum JsonError {
     #[error("it has more than {MAX_OBJECTS} JSON objects")]
     TooManyObjects,
     #[error("it has more than {MAX_VALUES} JSON values")]
@@ -33,22 +33,22 @@ pub(crate) enum Error {
 
 /// Where a byte of JSON is.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-enum Place {
+enum LexerState {
     #[default]
     Outside,
     InString,
     AfterBackslash,
 }
 
-impl Place {
+impl LexerState {
     /// Steps over a byte. Returns whether it is no part of a string.
     fn step(&mut self, byte: u8) -> bool {
         *self = match (*self, byte) {
-            (Place::Outside, b'"') | (Place::AfterBackslash, _) => Place::InString,
-            (Place::Outside, _) => return true,
-            (Place::InString, b'"') => Place::Outside,
-            (Place::InString, b'\\') => Place::AfterBackslash,
-            (Place::InString, _) => Place::InString,
+            (LexerState::Outside, b'"') | (LexerState::AfterBackslash, _) => LexerState::InString,
+            (LexerState::Outside, _) => return true,
+            (LexerState::InString, b'"') => LexerState::Outside,
+            (LexerState::InString, b'\\') => LexerState::AfterBackslash,
+            (LexerState::InString, _) => LexerState::InString,
         };
         false
     }
@@ -59,14 +59,14 @@ impl Place {
 pub(crate) struct Splitter {
     scanned: usize,
     depth: usize,
-    place: Place,
+    place: LexerState,
 }
 
 impl Splitter {
     /// The length of the object with which `text` begins, if it is complete. Until then `text` may only grow.
-    pub(crate) fn length(&mut self, text: &[u8]) -> Result<Option<usize>, Error> {
+    pub(crate) fn length(&mut self, text: &[u8]) -> Result<Option<usize>, JsonError> {
         if text.first().is_some_and(|first| *first != b'{') {
-            return Err(Error::NoObject);
+            return Err(JsonError::NoObject);
         }
         while let Some(&byte) = text.get(self.scanned) {
             self.scanned += 1;
@@ -85,19 +85,19 @@ impl Splitter {
 }
 
 /// Decodes one document. Also returns the number of its objects.
-pub(crate) fn decode<T: DeserializeOwned>(text: &[u8]) -> Result<(T, usize), Error> {
+pub(crate) fn decode<T: DeserializeOwned>(text: &[u8]) -> Result<(T, usize), JsonError> {
     let (text, objects) = prepare(text)?;
     let value: Value = serde_json::from_slice(&text)?;
     if !value.is_object() {
-        return Err(Error::NoObject);
+        return Err(JsonError::NoObject);
     }
     Ok((serde_path_to_error::deserialize(Lenient(value))?, objects))
 }
 
 /// Counts objects and values before they take memory, and writes whole numbers as plain digits. The parser would round
 /// the other forms to 53 bits, and the id of a lease has 63.
-fn prepare(text: &[u8]) -> Result<(Cow<'_, [u8]>, usize), Error> {
-    let mut place = Place::default();
+fn prepare(text: &[u8]) -> Result<(Cow<'_, [u8]>, usize), JsonError> {
+    let mut place = LexerState::default();
     let mut objects = 0;
     let mut values = 0;
     // The new text for `text[..copied]`.
@@ -124,10 +124,10 @@ fn prepare(text: &[u8]) -> Result<(Cow<'_, [u8]>, usize), Error> {
             _ => {}
         }
         if objects > MAX_OBJECTS {
-            return Err(Error::TooManyObjects);
+            return Err(JsonError::TooManyObjects);
         }
         if values > MAX_VALUES {
-            return Err(Error::TooManyValues);
+            return Err(JsonError::TooManyValues);
         }
     }
     if copied == 0 {

@@ -29,13 +29,13 @@ const VALUE_TAG: u8 = 5 << 3 | 2;
 
 /// Keys in protobuf. Each piece is a `RangeResponse` with only keys, and messages that follow each other are read as one.
 #[derive(Default)]
-pub(crate) struct Encoded {
+pub(crate) struct EncodedKeys {
     pieces: Vec<Vec<u8>>,
     pub(crate) keys: u64,
     pub(crate) last_key: Bytes,
 }
 
-impl Sink for Encoded {
+impl Sink for EncodedKeys {
     fn push(&mut self, item: KeyValue, value: &[u8]) {
         let after = mvccpb::KeyValue { lease: item.lease, ..Default::default() };
         let before = mvccpb::KeyValue { lease: 0, ..convert::key_value(item) };
@@ -58,7 +58,7 @@ impl Sink for Encoded {
     }
 }
 
-impl Encoded {
+impl EncodedKeys {
     /// A piece that takes so many bytes without growing.
     fn piece_for(&mut self, bytes: usize) -> &mut Vec<u8> {
         if self.pieces.last().is_none_or(|last| last.len() + bytes > PIECE_BYTES) {
@@ -81,7 +81,7 @@ pub(crate) struct List {
     /// Has the key if only one was asked for.
     pub(crate) response: RangeResponse,
     /// The keys of any other range.
-    pub(crate) encoded: Encoded,
+    pub(crate) encoded: EncodedKeys,
     /// Counts these, unless they are few.
     pub(crate) charge: Option<Charge>,
 }
@@ -92,7 +92,7 @@ impl Reply for List {
     }
 
     async fn into_response(self, client: &Client, format: Format) -> Result<Response, Unsent> {
-        let List { mut response, encoded: Encoded { pieces, .. }, mut charge } = self;
+        let List { mut response, encoded: EncodedKeys { pieces, .. }, mut charge } = self;
         let is_short = charge.as_ref().is_none_or(|charge| charge.bytes() <= DOCUMENT_BYTES);
         if pieces.is_empty() || format == Format::Json && is_short {
             drop(charge);
@@ -100,7 +100,7 @@ impl Reply for List {
             return response.into_response(client, format).await;
         }
         let is_one_frame = is_short && matches!(&pieces[..], [only] if only.len() <= PIECE_BYTES);
-        let pieces = Pieces::new(format, &response, pieces);
+        let pieces = ListChunks::new(format, &response, pieces);
         if is_one_frame {
             let parts: Vec<_> = pieces.collect();
             let frame = parts.concat();
@@ -125,7 +125,7 @@ impl Reply for List {
 }
 
 /// The parts of a list in the format of its call. JSON is written while the client reads, and so is never in memory whole.
-struct Pieces {
+struct ListChunks {
     format: Format,
     /// What comes before the keys, and after them.
     before: Option<Vec<u8>>,
@@ -133,7 +133,7 @@ struct Pieces {
     keys: std::vec::IntoIter<Vec<u8>>,
 }
 
-impl Pieces {
+impl ListChunks {
     /// The response lacks its keys, of which there must be one at least.
     fn new(format: Format, response: &RangeResponse, keys: Vec<Vec<u8>>) -> Self {
         let (before, after) = match format {
@@ -153,11 +153,11 @@ impl Pieces {
                 (head.into(), tail.into())
             }
         };
-        Pieces { format, before: Some(before), after: Some(after), keys: keys.into_iter() }
+        ListChunks { format, before: Some(before), after: Some(after), keys: keys.into_iter() }
     }
 }
 
-impl Iterator for Pieces {
+impl Iterator for ListChunks {
     type Item = Vec<u8>;
 
     fn next(&mut self) -> Option<Vec<u8>> {
@@ -200,13 +200,13 @@ mod tests {
         for (format, keys, more) in
             [(Format::Grpc, 1, false), (Format::Grpc, 20, true), (Format::Json, 1, false), (Format::Json, 20, true)]
         {
-            let mut encoded = Encoded::default();
+            let mut encoded = EncodedKeys::default();
             for number in 0..keys {
                 encoded.push(KeyValue { value: Bytes::new(), ..item(number) }, &item(number).value);
             }
             let header = Some(ResponseHeader { revision: 9, ..Default::default() });
             let mut response = RangeResponse { header, kvs: Vec::new(), more, count: 20 };
-            let pieces: Vec<_> = Pieces::new(format, &response, encoded.pieces).collect();
+            let pieces: Vec<_> = ListChunks::new(format, &response, encoded.pieces).collect();
             assert!(pieces.iter().all(|piece| piece.len() < 3 * PIECE_BYTES));
             response.kvs = (0..keys).map(item).map(convert::key_value).collect();
             assert!(pieces.concat() == format.encode(&response, response.encoded_len()), "{format:?}, {keys}");

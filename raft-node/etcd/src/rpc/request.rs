@@ -44,7 +44,7 @@ impl Compression {
 
 /// Cuts a body into requests.
 #[derive(Debug)]
-pub(crate) struct Reader {
+pub(crate) struct RequestReader {
     format: Format,
     compression: Compression,
     /// Most bytes of a request, as uncompressed protobuf.
@@ -55,7 +55,7 @@ pub(crate) struct Reader {
 
 /// One whole request, as it was sent.
 #[derive(Debug)]
-pub(crate) struct Encoded {
+pub(crate) struct EncodedRequest {
     encoding: Encoding,
     bytes: Bytes,
     limit: usize,
@@ -86,9 +86,9 @@ fn unsupported_compression() -> Status {
     status
 }
 
-impl Reader {
+impl RequestReader {
     pub(crate) fn new(format: Format, compression: Compression, limit: usize) -> Self {
-        Reader { format, compression, limit, bytes: BytesMut::new(), splitter: Splitter::default() }
+        RequestReader { format, compression, limit, bytes: BytesMut::new(), splitter: Splitter::default() }
     }
 
     pub(crate) fn push(&mut self, data: &[u8]) {
@@ -111,23 +111,23 @@ impl Reader {
     }
 
     /// The one request of a body that has ended.
-    pub(crate) fn only(mut self) -> Result<Encoded, Status> {
+    pub(crate) fn only(mut self) -> Result<EncodedRequest, Status> {
         if self.format == Format::Json {
             let bytes =
                 if self.bytes.trim_ascii().is_empty() { Bytes::from_static(b"{}") } else { self.bytes.freeze() };
-            return Ok(Encoded { encoding: Encoding::Json, bytes, limit: self.limit });
+            return Ok(EncodedRequest { encoding: Encoding::Json, bytes, limit: self.limit });
         }
         match self.grpc_prefix()? {
             Some((encoding, length)) if length == self.bytes.len() => {
                 self.bytes.advance(PREFIX);
-                Ok(Encoded { encoding, bytes: self.bytes.freeze(), limit: self.limit })
+                Ok(EncodedRequest { encoding, bytes: self.bytes.freeze(), limit: self.limit })
             }
             _ => Err(malformed("it is not one gRPC message")),
         }
     }
 
     /// The next request of a stream, if it has arrived whole.
-    pub(crate) fn take(&mut self) -> Result<Option<Encoded>, Status> {
+    pub(crate) fn take(&mut self) -> Result<Option<EncodedRequest>, Status> {
         let (encoding, start, end) = match self.format {
             Format::Grpc => match self.grpc_prefix()? {
                 Some((encoding, length)) if length <= self.bytes.len() => (encoding, PREFIX, length),
@@ -145,7 +145,7 @@ impl Reader {
         // A copy, or the key of a watcher would keep the whole buffer.
         let bytes = Bytes::copy_from_slice(&self.bytes[start..end]);
         self.bytes.advance(end);
-        Ok(Some(Encoded { encoding, bytes, limit: self.limit }))
+        Ok(Some(EncodedRequest { encoding, bytes, limit: self.limit }))
     }
 
     /// Checks that a stream has ended between two requests, once all have been [taken](Self::take).
@@ -168,7 +168,7 @@ impl Reader {
     }
 }
 
-impl Encoded {
+impl EncodedRequest {
     pub(crate) fn length(&self) -> usize {
         self.bytes.len()
     }
@@ -206,7 +206,7 @@ fn is_txn<T: Message>() -> bool {
 
 fn from_json<T: Message>(text: &[u8], limit: usize) -> Result<Decoded<T>, Status> {
     let (message, objects) = json::decode::<T>(text).map_err(|error| match error {
-        json::Error::TooManyObjects if is_txn::<T>() => Failure::TooManyOperations.into(),
+        json::JsonError::TooManyObjects if is_txn::<T>() => Failure::TooManyOperations.into(),
         error => malformed(error),
     })?;
     let length = message.encoded_len();
@@ -286,7 +286,7 @@ mod tests {
     /// Checks that a request is refused with this text, and with little memory.
     #[track_caller]
     fn assert_refused<T: Message>(encoding: Encoding, bytes: impl Into<Bytes>, limit: usize, text: &str) {
-        let request = Encoded { encoding, bytes: bytes.into(), limit };
+        let request = EncodedRequest { encoding, bytes: bytes.into(), limit };
         let mut refusal = None;
         let used = allocation_counter::measure(|| refusal = request.decode::<T>().err()).bytes_max;
         let refusal = refusal.expect("it is decoded");
@@ -330,7 +330,8 @@ mod tests {
         for (encoding, bytes) in
             [(Encoding::Protobuf, txn.encode_to_vec()), (Encoding::Json, serde_json::to_vec(&txn).unwrap())]
         {
-            let decoded = Encoded { encoding, bytes: bytes.into(), limit: LIMIT }.decode::<TxnRequest>().unwrap();
+            let decoded =
+                EncodedRequest { encoding, bytes: bytes.into(), limit: LIMIT }.decode::<TxnRequest>().unwrap();
             assert!(decoded.message == txn && decoded.bytes > MAX_TOTAL * size_of::<RequestOp>());
         }
     }

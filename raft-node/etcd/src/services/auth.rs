@@ -6,7 +6,7 @@ use hyper::HeaderMap;
 use raft_node_etcd_proto::authpb::permission::Type;
 use raft_node_etcd_proto::authpb::{self};
 use raft_node_etcd_proto::etcdserverpb::{self as pb, ResponseHeader};
-use raft_node_kv::auth::{Auth, Caller, Change, LogIn, Need, PasswordHash, Permission, ROOT, Tokens};
+use raft_node_kv::auth::{Auth, AuthChange, Caller, LogIn, Need, PasswordHash, Permission, ROOT, Tokens};
 use raft_node_kv::commands::{AuthFailure, KeyRange};
 use raft_node_kv::service::Error;
 use raft_node_runtime::audit;
@@ -64,7 +64,7 @@ async fn recent(client: &Client) -> Result<Arc<Auth>, Error> {
     if auth.is_used() { client.kv_service().recent_auth().await } else { Ok(auth) }
 }
 
-async fn change(client: &Client, change: Change) -> Result<Option<ResponseHeader>, Status> {
+async fn change(client: &Client, change: AuthChange) -> Result<Option<ResponseHeader>, Status> {
     let description = describe(&change);
     let write = async { Ok(client.kv_service().write_auth(client.caller.as_ref(), change).await?) };
     let done = client.audited(description, write).await?;
@@ -72,23 +72,23 @@ async fn change(client: &Client, change: Change) -> Result<Option<ResponseHeader
 }
 
 /// For the record of security events.
-fn describe(change: &Change) -> String {
+fn describe(change: &AuthChange) -> String {
     let name = |name: &str| format!("`{}`", shown_name(name));
     let range = |keys: &KeyRange| shown_range(&keys.start, &keys.end);
     match change {
-        Change::Enable => "authentication is enabled".to_owned(),
-        Change::Disable => "authentication is disabled".to_owned(),
-        Change::AddUser { user, .. } => format!("user {} is added", name(user)),
-        Change::DeleteUser { user } => format!("user {} is deleted", name(user)),
-        Change::SetPassword { user, .. } => format!("user {} gets a new password", name(user)),
-        Change::GrantRole { user, role } => format!("user {} is granted role {}", name(user), name(role)),
-        Change::RevokeRole { user, role } => format!("user {} loses role {}", name(user), name(role)),
-        Change::AddRole { role } => format!("role {} is added", name(role)),
-        Change::DeleteRole { role } => format!("role {} is deleted", name(role)),
-        Change::GrantPermission { role, keys, permission } => {
+        AuthChange::Enable => "authentication is enabled".to_owned(),
+        AuthChange::Disable => "authentication is disabled".to_owned(),
+        AuthChange::AddUser { user, .. } => format!("user {} is added", name(user)),
+        AuthChange::DeleteUser { user } => format!("user {} is deleted", name(user)),
+        AuthChange::SetPassword { user, .. } => format!("user {} gets a new password", name(user)),
+        AuthChange::GrantRole { user, role } => format!("user {} is granted role {}", name(user), name(role)),
+        AuthChange::RevokeRole { user, role } => format!("user {} loses role {}", name(user), name(role)),
+        AuthChange::AddRole { role } => format!("role {} is added", name(role)),
+        AuthChange::DeleteRole { role } => format!("role {} is deleted", name(role)),
+        AuthChange::GrantPermission { role, keys, permission } => {
             format!("role {} is granted {permission:?} for {}", name(role), range(keys))
         }
-        Change::RevokePermission { role, keys } => {
+        AuthChange::RevokePermission { role, keys } => {
             format!("role {} loses its permission for {}", name(role), range(keys))
         }
     }
@@ -129,11 +129,11 @@ pub(crate) async fn authenticate(
 }
 
 pub(crate) async fn enable(client: Arc<Client>, _: pb::AuthEnableRequest) -> Result<pb::AuthEnableResponse, Status> {
-    Ok(pb::AuthEnableResponse { header: change(&client, Change::Enable).await? })
+    Ok(pb::AuthEnableResponse { header: change(&client, AuthChange::Enable).await? })
 }
 
 pub(crate) async fn disable(client: Arc<Client>, _: pb::AuthDisableRequest) -> Result<pb::AuthDisableResponse, Status> {
-    Ok(pb::AuthDisableResponse { header: change(&client, Change::Disable).await? })
+    Ok(pb::AuthDisableResponse { header: change(&client, AuthChange::Disable).await? })
 }
 
 /// A hash from a client could have any cost.
@@ -153,7 +153,7 @@ pub(crate) async fn add_user(
     } else {
         Some(hash(&client, request.password, &request.hashed_password).await?)
     };
-    Ok(pb::AuthUserAddResponse { header: change(&client, Change::AddUser { user: request.name, hash }).await? })
+    Ok(pb::AuthUserAddResponse { header: change(&client, AuthChange::AddUser { user: request.name, hash }).await? })
 }
 
 pub(crate) async fn change_password(
@@ -167,7 +167,7 @@ pub(crate) async fn change_password(
         hash(&client, request.password, &request.hashed_password).await?
     };
     Ok(pb::AuthUserChangePasswordResponse {
-        header: change(&client, Change::SetPassword { user: request.name, hash }).await?,
+        header: change(&client, AuthChange::SetPassword { user: request.name, hash }).await?,
     })
 }
 
@@ -175,14 +175,14 @@ pub(crate) async fn delete_user(
     client: Arc<Client>,
     request: pb::AuthUserDeleteRequest,
 ) -> Result<pb::AuthUserDeleteResponse, Status> {
-    Ok(pb::AuthUserDeleteResponse { header: change(&client, Change::DeleteUser { user: request.name }).await? })
+    Ok(pb::AuthUserDeleteResponse { header: change(&client, AuthChange::DeleteUser { user: request.name }).await? })
 }
 
 pub(crate) async fn grant_role(
     client: Arc<Client>,
     request: pb::AuthUserGrantRoleRequest,
 ) -> Result<pb::AuthUserGrantRoleResponse, Status> {
-    let grant = Change::GrantRole { user: request.user, role: request.role };
+    let grant = AuthChange::GrantRole { user: request.user, role: request.role };
     Ok(pb::AuthUserGrantRoleResponse { header: change(&client, grant).await? })
 }
 
@@ -190,7 +190,7 @@ pub(crate) async fn revoke_role(
     client: Arc<Client>,
     request: pb::AuthUserRevokeRoleRequest,
 ) -> Result<pb::AuthUserRevokeRoleResponse, Status> {
-    let revoke = Change::RevokeRole { user: request.name, role: request.role };
+    let revoke = AuthChange::RevokeRole { user: request.name, role: request.role };
     Ok(pb::AuthUserRevokeRoleResponse { header: change(&client, revoke).await? })
 }
 
@@ -198,14 +198,14 @@ pub(crate) async fn add_role(
     client: Arc<Client>,
     request: pb::AuthRoleAddRequest,
 ) -> Result<pb::AuthRoleAddResponse, Status> {
-    Ok(pb::AuthRoleAddResponse { header: change(&client, Change::AddRole { role: request.name }).await? })
+    Ok(pb::AuthRoleAddResponse { header: change(&client, AuthChange::AddRole { role: request.name }).await? })
 }
 
 pub(crate) async fn delete_role(
     client: Arc<Client>,
     request: pb::AuthRoleDeleteRequest,
 ) -> Result<pb::AuthRoleDeleteResponse, Status> {
-    Ok(pb::AuthRoleDeleteResponse { header: change(&client, Change::DeleteRole { role: request.role }).await? })
+    Ok(pb::AuthRoleDeleteResponse { header: change(&client, AuthChange::DeleteRole { role: request.role }).await? })
 }
 
 pub(crate) async fn grant_permission(
@@ -218,7 +218,7 @@ pub(crate) async fn grant_permission(
         Type::Write => Permission::Write,
         Type::Readwrite => Permission::ReadWrite,
     };
-    let grant = Change::GrantPermission {
+    let grant = AuthChange::GrantPermission {
         role: request.name,
         keys: KeyRange { start: given.key, end: given.range_end },
         permission,
@@ -230,8 +230,10 @@ pub(crate) async fn revoke_permission(
     client: Arc<Client>,
     request: pb::AuthRoleRevokePermissionRequest,
 ) -> Result<pb::AuthRoleRevokePermissionResponse, Status> {
-    let revoke =
-        Change::RevokePermission { role: request.role, keys: KeyRange { start: request.key, end: request.range_end } };
+    let revoke = AuthChange::RevokePermission {
+        role: request.role,
+        keys: KeyRange { start: request.key, end: request.range_end },
+    };
     Ok(pb::AuthRoleRevokePermissionResponse { header: change(&client, revoke).await? })
 }
 

@@ -29,7 +29,7 @@ pub(super) async fn begin(
     let permit = api.backups.clone().try_acquire_owned().map_err(|_| Error::Busy)?;
     let node = api.node.clone();
     let view = node.kv_service.raft().view().await.map_err(|error| status(Code::Unavailable, error))?;
-    let write = move |pieces: &mut Pieces| {
+    let write = move |pieces: &mut ChunkWriter| {
         let _permit = permit;
         let Node { exports_snapshots, data_dir, kv_service, .. } = &*node;
         if *exports_snapshots {
@@ -49,14 +49,14 @@ pub(super) async fn begin(
 /// Runs `write` on a thread. Its writes fail once the client is gone, has read nothing for `timeout`, or the node is
 /// `stopping`.
 fn send(
-    write: impl FnOnce(&mut Pieces) -> io::Result<()> + Send + 'static,
+    write: impl FnOnce(&mut ChunkWriter) -> io::Result<()> + Send + 'static,
     template: pb::SnapshotResponse,
     timeout: Duration,
     stopping: impl Future<Output = ()> + Send + 'static,
 ) -> Messages<pb::SnapshotResponse> {
     let (sender, written) = channel(1);
     let writing = tokio::task::spawn_blocking(move || {
-        let mut pieces = Pieces { sender, template, piece: Vec::new(), left: 0 };
+        let mut pieces = ChunkWriter { sender, template, piece: Vec::new(), left: 0 };
         write(&mut pieces)?;
         pieces.send(0)
     });
@@ -94,7 +94,7 @@ fn failure(error: &io::Error) -> Status {
 
 /// Makes messages of what is written. A piece is sent only when more follows, so that only the last says that no bytes
 /// remain.
-struct Pieces {
+struct ChunkWriter {
     sender: Sender<pb::SnapshotResponse>,
     template: pb::SnapshotResponse,
     piece: Vec<u8>,
@@ -102,7 +102,7 @@ struct Pieces {
     left: u64,
 }
 
-impl Pieces {
+impl ChunkWriter {
     fn expecting(&mut self, size: u64) -> &mut Self {
         self.left = size;
         self
@@ -115,7 +115,7 @@ impl Pieces {
     }
 }
 
-impl Write for Pieces {
+impl Write for ChunkWriter {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         if self.piece.len() == PIECE {
             self.send(self.left.max(1))?;
@@ -151,14 +151,14 @@ mod tests {
     async fn only_the_last_message_says_that_nothing_remains() {
         let piece = PIECE as u64;
         for (expected, remaining) in [(3 * piece, [2 * piece, piece, 0]), (10, [1, 1, 0])] {
-            let write = move |pieces: &mut Pieces| pieces.expecting(expected).write_all(&vec![7; 3 * PIECE]);
+            let write = move |pieces: &mut ChunkWriter| pieces.expecting(expected).write_all(&vec![7; 3 * PIECE]);
             assert_eq!(read(send(write, pb::SnapshotResponse::default(), LONG, pending())).await, remaining.map(Ok));
         }
     }
 
     #[tokio::test]
     async fn a_lack_of_space_is_no_error_that_clients_retry() {
-        let write = |_: &mut Pieces| Err(io::ErrorKind::StorageFull.into());
+        let write = |_: &mut ChunkWriter| Err(io::ErrorKind::StorageFull.into());
         let messages = send(write, pb::SnapshotResponse::default(), LONG, pending());
         assert_eq!(read(messages).await, [Err(Code::ResourceExhausted)]);
     }
@@ -169,7 +169,7 @@ mod tests {
             [(Duration::from_millis(1), false, Code::Aborted), (LONG, true, Code::Unavailable)]
         {
             let (view, is_released) = oneshot::channel::<()>();
-            let endless = move |pieces: &mut Pieces| {
+            let endless = move |pieces: &mut ChunkWriter| {
                 let _view = view;
                 io::copy(&mut io::repeat(7), pieces).map(drop)
             };

@@ -16,7 +16,7 @@ use tonic::Code;
 use crate::api::{Client, SMALL_BYTES};
 use crate::base::convert;
 use crate::base::errors::{Status, status};
-use crate::rpc::list::{Encoded, List};
+use crate::rpc::list::{EncodedKeys, List};
 use crate::rpc::reply::{Reservation, Unsent, ViewMemory, WithKeys};
 
 /// How long a physical compaction waits for the watchers that keep up.
@@ -40,7 +40,11 @@ pub(crate) async fn range(client: Arc<Client>, request: pb::RangeRequest) -> Res
     let done = client.read(request::Slice { range, continues: false }, consistency).await?;
     let header = client.header_of(&done);
     reading.add(done.value);
-    Ok(List { response: convert::range_response(header, reading.finish()), encoded: Encoded::default(), charge: None })
+    Ok(List {
+        response: convert::range_response(header, reading.finish()),
+        encoded: EncodedKeys::default(),
+        charge: None,
+    })
 }
 
 async fn list(client: &Arc<Client>, range: Range, consistency: Consistency) -> Result<List, Unsent> {
@@ -48,8 +52,8 @@ async fn list(client: &Arc<Client>, range: Range, consistency: Consistency) -> R
     let is_page = range.is_page() && !range.has_filter() && keys.end.len() <= SMALL_BYTES;
     let known = if is_page { known_count(client, &keys, range.revision).await } else { None };
     let memory = Reservation::new(client.clone());
-    let list = service::List { range, wants_count: known.is_none(), memory };
-    let done = client.kv_service().list::<Encoded, _>(client.caller.as_ref(), list, consistency).await?;
+    let list = service::ListRequest { range, wants_count: known.is_none(), memory };
+    let done = client.kv_service().list::<EncodedKeys, _>(client.caller.as_ref(), list, consistency).await?;
     let header = client.header_of(&done);
     let Listed { sink: encoded, memory, revision, more, count } = done.value;
     let count = known.unwrap_or(count);
@@ -70,7 +74,7 @@ async fn known_count(client: &Client, keys: &KeyRange, revision: i64) -> Option<
         return Some(count);
     }
     let range = Range { revision, count_only: true, ..Range::of(KeyRange { start, end: keys.start.clone() }) };
-    let between = service::List { range, wants_count: true, memory: ViewMemory::new(client) };
+    let between = service::ListRequest { range, wants_count: true, memory: ViewMemory::new(client) };
     // If this read fails, the client's own read tells why.
     let between = client.kv_service().list::<Vec<_>, _>(Some(&Caller::Node), between, Consistency::Stale).await.ok()?;
     count.checked_sub(between.value.count)

@@ -8,12 +8,12 @@ use raft_node_api::Consistency;
 use raft_node_api::Consistency::{Linearizable, Stale};
 use raft_node_etcd_proto::etcdserverpb::ResponseHeader;
 use raft_node_etcd_proto::{v3electionpb as election, v3lockpb as lock};
-use raft_node_kv::auth::{Access, Caller, Need};
+use raft_node_kv::auth::{Caller, KeyAccess, Need};
 use raft_node_kv::commands::{
     Compare, Failure, Field, KeyRange, KeyValue, Op, Put, Range, Relation, Txn, TxnReply, new_lease_id, request,
 };
-use raft_node_kv::service::queue::{Place, Turn};
-use raft_node_kv::service::{Done, Error, List, queue};
+use raft_node_kv::service::queue::{Turn, WaiterKey};
+use raft_node_kv::service::{Done, Error, ListRequest, queue};
 use tokio::sync::oneshot;
 use tonic::Code;
 
@@ -38,7 +38,7 @@ async fn take_turn(client: Arc<Client>, name: Bytes, mut lease: i64, value: Byte
     // In a task of its own, since this future is dropped with the call.
     tokio::spawn(async move {
         let joined = client.write(queue::join(&name, lease, value)).await;
-        let place = match joined.and_then(|joined| Ok(Place::of(&joined.value).ok_or(Failure::Malformed)?)) {
+        let place = match joined.and_then(|joined| Ok(WaiterKey::of(&joined.value).ok_or(Failure::Malformed)?)) {
             Ok(place) => place,
             Err(error) => return drop(told.send(Err(error.into()))),
         };
@@ -58,15 +58,15 @@ async fn take_turn(client: Arc<Client>, name: Bytes, mut lease: i64, value: Byte
     outcome.await.map_err(|_| Error::Stopped)?
 }
 
-async fn wait(client: &Client, name: &[u8], place: &Place, has_waited: &mut bool) -> Result<Won, Status> {
+async fn wait(client: &Client, name: &[u8], place: &WaiterKey, has_waited: &mut bool) -> Result<Won, Status> {
     // A winner who may not delete its key could not release the lock.
     let own_key = KeyRange::one(place.0.key.clone());
-    let needs = [Need::Keys(Access::Read, queue::keys(name)), Need::Keys(Access::Write, own_key)];
+    let needs = [Need::Keys(KeyAccess::Read, queue::keys(name)), Need::Keys(KeyAccess::Write, own_key)];
     loop {
         let memory = ViewMemory::new(client);
         let seen = client.kv_service().read_txn(client.caller.as_ref(), place.look(name), Linearizable, memory).await?;
         client.check(&client.kv_service().auth(), &needs)?;
-        let before = match Place::turn(&seen.value) {
+        let before = match WaiterKey::turn(&seen.value) {
             Turn::First => return Ok((client.header_of(&seen), place.0.clone())),
             Turn::Lost => return Err(Status::new(Code::Unknown, "mutex: session is expired")),
             Turn::Behind(before) => before,
@@ -148,7 +148,7 @@ async fn first(
     consistency: Consistency,
 ) -> Result<Done<Option<KeyValue>>, Error> {
     let range = Range { revision, ..queue::first(name) };
-    let list = List { range, wants_count: false, memory: ViewMemory::new(client) };
+    let list = ListRequest { range, wants_count: false, memory: ViewMemory::new(client) };
     let Done { revision, term, mut value } =
         client.kv_service().list::<Vec<_>, _>(client.caller.as_ref(), list, consistency).await?;
     Ok(Done { revision, term, value: value.sink.pop() })
@@ -198,7 +198,7 @@ impl Observer {
                     then => (revision, then?.value),
                 },
                 (Some(subscription), None) => {
-                    let needs = [Need::Keys(Access::Read, queue::keys(&self.name))];
+                    let needs = [Need::Keys(KeyAccess::Read, queue::keys(&self.name))];
                     let delivery = tokio::select! {
                         delivery = subscription.next() => delivery?,
                         failure = self.client.loses(&needs) => return Err(failure.into()),

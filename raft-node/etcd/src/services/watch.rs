@@ -13,7 +13,7 @@ use raft_node_etcd_proto::etcdserverpb::{WatchCreateRequest, WatchRequest, Watch
 use raft_node_etcd_proto::mvccpb::Event;
 use raft_node_etcd_proto::mvccpb::event::EventType;
 use raft_node_kv::MAX_KEY_BYTES;
-use raft_node_kv::auth::{Access, Auth, Need};
+use raft_node_kv::auth::{Auth, KeyAccess, Need};
 use raft_node_kv::commands::{AuthFailure, Change, Failure, KeyRange};
 use raft_node_kv::service::{Error, until_answered};
 use raft_node_runtime::request_log::Summary;
@@ -25,7 +25,7 @@ use crate::base::budget::Charge;
 use crate::base::convert::key_value;
 use crate::base::errors::Status;
 use crate::base::streams::Protection;
-use crate::hub::{Delivery, Mark, Subscription, Token};
+use crate::hub::{Delivery, Mark, Subscription, WatcherId};
 
 /// Stands for no watcher, or for all of a stream.
 const NO_ID: i64 = -1;
@@ -54,8 +54,8 @@ struct Watch {
     /// Set while there is a watcher, or a request in progress.
     protection: Protection,
     subscription: Subscription,
-    watchers: HashMap<Token, Watcher>,
-    tokens: HashMap<i64, Token>,
+    watchers: HashMap<WatcherId, Watcher>,
+    tokens: HashMap<i64, WatcherId>,
     /// Has changed if the watchers must be checked again.
     auth: Receiver<Arc<Auth>>,
     next_id: i64,
@@ -177,7 +177,7 @@ impl Watch {
         let from = if request.start_revision == 0 { progress.revision + 1 } else { request.start_revision };
         // A copy, since the request may be part of a larger buffer.
         let [start, end] = [&keys.start, &keys.end].map(|key| Bytes::copy_from_slice(key));
-        let need = Need::Keys(Access::Read, KeyRange { start, end });
+        let need = Need::Keys(KeyAccess::Read, KeyRange { start, end });
         let refusal = match until_answered(|| self.client.authorize(need.clone())).await {
             Err(Error::Refused(Failure::Auth(failure))) => {
                 let summary = || Summary { method: "Watch", key: keys.start.clone(), range_end: keys.end.clone() };
@@ -266,7 +266,7 @@ impl Watch {
     }
 
     /// Ends a watcher, and returns its id.
-    fn forget(&mut self, token: Token) -> Option<i64> {
+    fn forget(&mut self, token: WatcherId) -> Option<i64> {
         self.subscription.remove(token);
         let id = self.watchers.remove(&token)?.id;
         self.tokens.remove(&id);
@@ -295,7 +295,7 @@ impl Watch {
         });
     }
 
-    fn send_events(&mut self, token: Token, changes: &[Arc<Change>]) {
+    fn send_events(&mut self, token: WatcherId, changes: &[Arc<Change>]) {
         let Some(watcher) = self.watchers.get_mut(&token) else { return };
         let event = |change: &Arc<Change>| Event {
             r#type: if change.is_delete() { EventType::Delete } else { EventType::Put }.into(),
@@ -332,7 +332,7 @@ impl Watch {
     fn send_progress(&mut self, mark: Mark) {
         let (now, header) = (Instant::now(), self.client.header_at(mark.revision));
         let progress = |watch_id| WatchResponse { header, watch_id, ..WatchResponse::default() };
-        let has_reached = |token: &Token| self.subscription.has_reached(*token, mark);
+        let has_reached = |token: &WatcherId| self.subscription.has_reached(*token, mark);
         if now >= self.notify_at {
             self.notify_at = now + self.client.api.progress_interval;
             for (token, watcher) in &mut self.watchers {

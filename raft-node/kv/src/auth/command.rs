@@ -8,24 +8,24 @@ use crate::commands::{KeyRange, Request};
 
 /// Each variant names the type of its reply.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Command {
+pub enum AuthCommand {
     /// `()`.
-    Change(Change),
+    Change(AuthChange),
     /// Makes a token known, by its SHA-256. The proposer has compared the password of this generation, at a `time` in
     /// seconds since 1970. The index of the entry, as `u64`.
     LogIn { digest: [u8; 32], user: String, generation: u64, time: u64 },
 }
 
-impl Request for Change {
-    type Message = Command;
+impl Request for AuthChange {
+    type Message = AuthCommand;
     type Reply = ();
 
-    fn into_message(self) -> Command {
-        Command::Change(self)
+    fn into_message(self) -> AuthCommand {
+        AuthCommand::Change(self)
     }
 }
 
-/// The request for [`Command::LogIn`].
+/// The request for [`AuthCommand::LogIn`].
 pub struct LogIn {
     pub digest: [u8; 32],
     pub user: String,
@@ -34,18 +34,18 @@ pub struct LogIn {
 }
 
 impl Request for LogIn {
-    type Message = Command;
+    type Message = AuthCommand;
     type Reply = u64;
 
-    fn into_message(self) -> Command {
+    fn into_message(self) -> AuthCommand {
         let LogIn { digest, user, generation, time } = self;
-        Command::LogIn { digest, user, generation, time }
+        AuthCommand::LogIn { digest, user, generation, time }
     }
 }
 
 /// None of them makes a revision of keys.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Change {
+pub enum AuthChange {
     Enable,
     Disable,
     /// A user without a hash never gets a password, and is known by a certificate.

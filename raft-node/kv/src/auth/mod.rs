@@ -13,8 +13,8 @@ mod state;
 mod tokens;
 
 use bytes::Bytes;
-pub use command::{Change, Command, LogIn, PasswordHash, Permission};
-pub use needs::{Access, Need, needs_of_command, needs_of_query};
+pub use command::{AuthChange, AuthCommand, LogIn, PasswordHash, Permission};
+pub use needs::{KeyAccess, Need, needs_of_command, needs_of_query};
 use serde::{Deserialize, Serialize};
 pub(crate) use state::Rights;
 pub use state::{Auth, ByName, ROOT, Role, User};
@@ -22,7 +22,7 @@ pub use tokens::{Login, Tokens};
 
 /// The first byte of a wrapped command or query. The [`Caller`] follows, and then the bytes that are wrapped.
 const WRAPPED: u8 = 0x41;
-/// The first byte of a [`Command`], and of a [dry run](dry_run).
+/// The first byte of a [`AuthCommand`], and of a [dry run](dry_run).
 const MARK: u8 = 0x42;
 
 /// Who asks. A request without one is *bare*.
@@ -83,13 +83,13 @@ pub(crate) fn in_dry_run(query: &[u8]) -> Option<&[u8]> {
     query.strip_prefix(&[MARK])
 }
 
-impl Command {
+impl AuthCommand {
     pub fn encode(&self) -> Bytes {
         encode(MARK, self, &[])
     }
 
     /// Nothing may be left over.
-    pub fn decode(bytes: &[u8]) -> Option<Command> {
+    pub fn decode(bytes: &[u8]) -> Option<AuthCommand> {
         postcard::from_bytes_exact(bytes.strip_prefix(&[MARK])?).ok()
     }
 }
@@ -105,29 +105,29 @@ mod tests {
     fn the_encoding_is_fixed_and_means_nothing_to_the_native_commands() {
         let (user, role, hash) = (|| "u".to_owned(), || "r".to_owned(), || PasswordHash("h".into()));
         let (keys, permission) = (|| KeyRange::one("k"), Permission::ReadWrite);
-        let changes: [(Change, &[u8]); 11] = [
-            (Change::Enable, b"\x00"),
-            (Change::Disable, b"\x01"),
-            (Change::AddUser { user: user(), hash: Some(hash()) }, b"\x02\x01u\x01\x01h"),
-            (Change::DeleteUser { user: user() }, b"\x03\x01u"),
-            (Change::SetPassword { user: user(), hash: hash() }, b"\x04\x01u\x01h"),
-            (Change::GrantRole { user: user(), role: role() }, b"\x05\x01u\x01r"),
-            (Change::RevokeRole { user: user(), role: role() }, b"\x06\x01u\x01r"),
-            (Change::AddRole { role: role() }, b"\x07\x01r"),
-            (Change::DeleteRole { role: role() }, b"\x08\x01r"),
-            (Change::GrantPermission { role: role(), keys: keys(), permission }, b"\x09\x01r\x01k\x00\x02"),
-            (Change::RevokePermission { role: role(), keys: keys() }, b"\x0a\x01r\x01k\x00"),
+        let changes: [(AuthChange, &[u8]); 11] = [
+            (AuthChange::Enable, b"\x00"),
+            (AuthChange::Disable, b"\x01"),
+            (AuthChange::AddUser { user: user(), hash: Some(hash()) }, b"\x02\x01u\x01\x01h"),
+            (AuthChange::DeleteUser { user: user() }, b"\x03\x01u"),
+            (AuthChange::SetPassword { user: user(), hash: hash() }, b"\x04\x01u\x01h"),
+            (AuthChange::GrantRole { user: user(), role: role() }, b"\x05\x01u\x01r"),
+            (AuthChange::RevokeRole { user: user(), role: role() }, b"\x06\x01u\x01r"),
+            (AuthChange::AddRole { role: role() }, b"\x07\x01r"),
+            (AuthChange::DeleteRole { role: role() }, b"\x08\x01r"),
+            (AuthChange::GrantPermission { role: role(), keys: keys(), permission }, b"\x09\x01r\x01k\x00\x02"),
+            (AuthChange::RevokePermission { role: role(), keys: keys() }, b"\x0a\x01r\x01k\x00"),
         ];
-        let changes = changes.map(|(change, bytes)| (Command::Change(change), [b"\x42\x00", bytes].concat()));
-        let login = Command::LogIn { digest: [7; 32], user: user(), generation: 2, time: 3 };
+        let changes = changes.map(|(change, bytes)| (AuthCommand::Change(change), [b"\x42\x00", bytes].concat()));
+        let login = AuthCommand::LogIn { digest: [7; 32], user: user(), generation: 2, time: 3 };
         for (command, expected) in
             changes.into_iter().chain([(login, [&b"\x42\x01"[..], &[7; 32], b"\x01u\x02\x03"].concat())])
         {
             let bytes = command.encode();
             assert_eq!(bytes, expected, "{command:?}");
-            assert_eq!(Command::decode(&bytes), Some(command));
+            assert_eq!(AuthCommand::decode(&bytes), Some(command));
             assert!(NativeCommand::decode(&bytes).is_err() && NativeQuery::decode(&bytes).is_err());
-            assert!((0..bytes.len()).all(|cut| Command::decode(&bytes[..cut]).is_none()));
+            assert!((0..bytes.len()).all(|cut| AuthCommand::decode(&bytes[..cut]).is_none()));
         }
         let callers: [(Caller, &[u8]); 3] = [
             (Caller::Node, b"\x41\x00rest"),

@@ -2,12 +2,12 @@
 
 use bytes::Bytes;
 
-use super::{Command, is_marked};
+use super::{AuthCommand, is_marked};
 use crate::commands::{KeyRange, MemberEdit, Op, Put, Txn};
 use crate::{Command as NativeCommand, Query as NativeQuery, commands};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Access {
+pub enum KeyAccess {
     Read,
     Write,
 }
@@ -19,9 +19,9 @@ pub enum Need {
     Own,
     Root,
     User,
-    Keys(Access, KeyRange),
+    Keys(KeyAccess, KeyRange),
     /// All keys of this lease. Only the store can tell.
-    Lease(Access, i64),
+    Lease(KeyAccess, i64),
     /// To read the keys of all leases. Only the store can tell.
     AllLeases,
     /// That the session is not another user's. Only the store can tell.
@@ -32,9 +32,9 @@ pub enum Need {
 pub fn needs_of_command(command: &[u8]) -> Vec<Need> {
     let mut needs = Vec::new();
     if is_marked(command) {
-        needs.extend(Command::decode(command).map(|command| match command {
-            Command::Change(_) => Need::Root,
-            Command::LogIn { .. } => Need::Own,
+        needs.extend(AuthCommand::decode(command).map(|command| match command {
+            AuthCommand::Change(_) => Need::Root,
+            AuthCommand::LogIn { .. } => Need::Own,
         }));
     } else if let Ok(command) = commands::decode(command) {
         add_history(&mut needs, &command);
@@ -50,10 +50,10 @@ fn add_history(needs: &mut Vec<Need>, command: &commands::Command) {
         Command::Put(put) => add_put(needs, put),
         Command::Txn(txn) => add_txn(needs, txn),
         Command::Grant { .. } => needs.push(Need::User),
-        Command::Revoke { lease } => needs.push(Need::Lease(Access::Write, *lease)),
+        Command::Revoke { lease } => needs.push(Need::Lease(KeyAccess::Write, *lease)),
         Command::Renew { leases } => {
             needs.push(Need::User);
-            needs.extend(leases.iter().map(|lease| Need::Lease(Access::Write, *lease)));
+            needs.extend(leases.iter().map(|lease| Need::Lease(KeyAccess::Write, *lease)));
         }
         Command::Compact { .. } | Command::CompactAll | Command::Bump { .. } | Command::Alarm { .. } => {
             needs.push(Need::Root);
@@ -74,41 +74,41 @@ fn add_history(needs: &mut Vec<Need>, command: &commands::Command) {
 }
 
 fn add_put(needs: &mut Vec<Need>, put: &Put) {
-    needs.push(Need::Keys(Access::Write, KeyRange::one(put.key.clone())));
+    needs.push(Need::Keys(KeyAccess::Write, KeyRange::one(put.key.clone())));
     if put.with_previous {
-        needs.push(Need::Keys(Access::Read, KeyRange::one(put.key.clone())));
+        needs.push(Need::Keys(KeyAccess::Read, KeyRange::one(put.key.clone())));
     }
     if put.lease != 0 {
-        needs.push(Need::Lease(Access::Write, put.lease));
+        needs.push(Need::Lease(KeyAccess::Write, put.lease));
     }
 }
 
 /// Both branches count, whichever is taken.
 fn add_txn(needs: &mut Vec<Need>, txn: &Txn) {
     needs.push(Need::User);
-    needs.extend(txn.compare.iter().map(|compare| Need::Keys(Access::Read, compare.keys.clone())));
+    needs.extend(txn.compare.iter().map(|compare| Need::Keys(KeyAccess::Read, compare.keys.clone())));
     for op in txn.ops() {
         match op {
-            Op::Range(range) => needs.push(Need::Keys(Access::Read, range.keys.clone())),
+            Op::Range(range) => needs.push(Need::Keys(KeyAccess::Read, range.keys.clone())),
             Op::Put(put) => add_put(needs, put),
             Op::Delete { keys, with_previous } => {
-                needs.push(Need::Keys(Access::Write, keys.clone()));
-                needs.extend(with_previous.then(|| Need::Keys(Access::Read, keys.clone())));
+                needs.push(Need::Keys(KeyAccess::Write, keys.clone()));
+                needs.extend(with_previous.then(|| Need::Keys(KeyAccess::Read, keys.clone())));
             }
             Op::Txn(nested) => add_txn(needs, nested),
         }
     }
 }
 
-fn one(access: Access, key: &[u8]) -> Need {
+fn one(access: KeyAccess, key: &[u8]) -> Need {
     Need::Keys(access, KeyRange::one(Bytes::copy_from_slice(key)))
 }
 
 fn add_native(needs: &mut Vec<Need>, command: NativeCommand<'_>) {
     use NativeCommand as Command;
     match command {
-        Command::Put { key, .. } | Command::Delete { key } => needs.push(one(Access::Write, key)),
-        Command::Cas { key, .. } => needs.extend([one(Access::Read, key), one(Access::Write, key)]),
+        Command::Put { key, .. } | Command::Delete { key } => needs.push(one(KeyAccess::Write, key)),
+        Command::Cas { key, .. } => needs.extend([one(KeyAccess::Read, key), one(KeyAccess::Write, key)]),
         Command::Register => needs.push(Need::User),
         Command::EndSession { session: commands::FIRST_CHECKSUM_SESSION.. } => needs.push(Need::Own),
         Command::EndSession { session } => needs.push(Need::Session(session)),
@@ -130,10 +130,10 @@ pub fn needs_of_query(query: &[u8]) -> Vec<Need> {
             // Like a node's status.
             Query::State | Query::Upgrade => {}
             Query::Slice { range: commands::Range { keys, .. }, .. } | Query::Changes { keys, .. } => {
-                needs.push(Need::Keys(Access::Read, keys));
+                needs.push(Need::Keys(KeyAccess::Read, keys));
             }
             Query::Txn(txn) | Query::ShortTxn(txn) | Query::View { txn, .. } => add_txn(&mut needs, &txn),
-            Query::Lease { lease, with_keys: true } => needs.push(Need::Lease(Access::Read, lease)),
+            Query::Lease { lease, with_keys: true } => needs.push(Need::Lease(KeyAccess::Read, lease)),
             Query::Lease { with_keys: false, .. } => needs.push(Need::User),
             Query::Leases => needs.push(Need::AllLeases),
             Query::Cost { .. } | Query::ChangeSlice { .. } | Query::Members => {
@@ -142,10 +142,13 @@ pub fn needs_of_query(query: &[u8]) -> Vec<Need> {
         }
     } else if let Ok(query) = NativeQuery::decode(query) {
         needs.push(match query {
-            NativeQuery::Get { key } => one(Access::Read, key),
+            NativeQuery::Get { key } => one(KeyAccess::Read, key),
             NativeQuery::Scan { start, end, .. } => {
                 let or_open = |bound: &[u8]| Bytes::copy_from_slice(if bound.is_empty() { &[0] } else { bound });
-                Need::Keys(Access::Read, KeyRange { start: or_open(start), end: or_open(end.map_or(&[], |end| end)) })
+                Need::Keys(
+                    KeyAccess::Read,
+                    KeyRange { start: or_open(start), end: or_open(end.map_or(&[], |end| end)) },
+                )
             }
         });
     }

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use rpds::{RedBlackTreeMapSync, RedBlackTreeSetSync};
 use serde::{Deserialize, Serialize};
 
-use super::{Access, Caller, Change, Need, PasswordHash, Permission};
+use super::{AuthChange, Caller, KeyAccess, Need, PasswordHash, Permission};
 use crate::commands::{AuthFailure, End, KeyRange, KeySet};
 use crate::{MAX_KEY_BYTES, commands};
 
@@ -35,7 +35,7 @@ pub type ByName<T> = RedBlackTreeMapSync<String, T>;
 
 /// What is stored.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-struct Record {
+struct AuthRecord {
     /// Changes so far.
     changes: u64,
     /// The index of the entry since which authentication is on.
@@ -47,8 +47,8 @@ struct Record {
 /// The users and roles at one entry.
 #[derive(Clone, Debug, Default)]
 pub struct Auth {
-    record: Record,
-    /// For each role, the keys for each [`Access`].
+    record: AuthRecord,
+    /// For each role, the keys for each [`KeyAccess`].
     keys: ByName<[KeySet; 2]>,
     /// Each role that is granted, with the user who has it.
     grants: RedBlackTreeSetSync<(String, String)>,
@@ -63,9 +63,9 @@ pub(crate) struct Rights<'a> {
 }
 
 impl Auth {
-    fn of(record: Record) -> Auth {
-        let Record { changes, enabled_at, users, roles } = record;
-        let mut auth = Auth { record: Record { changes, enabled_at, ..Record::default() }, ..Auth::default() };
+    fn of(record: AuthRecord) -> Auth {
+        let AuthRecord { changes, enabled_at, users, roles } = record;
+        let mut auth = Auth { record: AuthRecord { changes, enabled_at, ..AuthRecord::default() }, ..Auth::default() };
         for (name, user) in &users {
             auth.put_user(name.clone(), user.clone());
         }
@@ -84,7 +84,7 @@ impl Auth {
     ) -> Result<Auth, AuthFailure> {
         let is_used = is_enabled || !users.is_empty() || !roles.is_empty();
         let changes = revision.saturating_sub(1).clamp(is_used.into(), 1 << 60);
-        let auth = Auth::of(Record {
+        let auth = Auth::of(AuthRecord {
             changes,
             enabled_at: is_enabled.then_some(0),
             users: users.into_iter().collect(),
@@ -95,7 +95,7 @@ impl Auth {
     }
 
     pub(crate) fn decode(bytes: &[u8]) -> Option<Auth> {
-        commands::decode(bytes).ok().filter(|record: &Record| record.changes < 1 << 62).map(Auth::of)
+        commands::decode(bytes).ok().filter(|record: &AuthRecord| record.changes < 1 << 62).map(Auth::of)
     }
 
     pub fn encode(&self) -> Bytes {
@@ -132,7 +132,7 @@ impl Auth {
     }
 
     /// The state after a change by the entry with this index.
-    pub(crate) fn changed(&self, change: Change, index: u64) -> Result<Auth, AuthFailure> {
+    pub(crate) fn changed(&self, change: AuthChange, index: u64) -> Result<Auth, AuthFailure> {
         let mut changed = self.clone();
         changed.apply(change, index)?;
         // Beside the limit, there is room to switch authentication on and off, and to take something away.
@@ -145,7 +145,7 @@ impl Auth {
 
     /// The exact length of the encoded record. Every version must refuse the same changes as too large.
     fn bytes(&self) -> usize {
-        let Record { changes, enabled_at, users, roles } = &self.record;
+        let AuthRecord { changes, enabled_at, users, roles } = &self.record;
         encoded_bytes(&(changes, enabled_at, users.size(), roles.size())) + self.entry_bytes
     }
 
@@ -188,13 +188,13 @@ impl Auth {
 
 impl Rights<'_> {
     /// Where the furthest permission for this key ends. Another may begin there.
-    pub(crate) fn end_of(&self, access: Access, key: &[u8]) -> Option<&End> {
+    pub(crate) fn end_of(&self, access: KeyAccess, key: &[u8]) -> Option<&End> {
         let roles = self.user.roles.iter().filter_map(|role| self.auth.keys.get(role));
         roles.filter_map(|keys| keys[access as usize].end_of(key)).max()
     }
 
     /// Whether the range lies in the union of the permissions.
-    pub(crate) fn covers(&self, access: Access, keys: &KeyRange) -> bool {
+    pub(crate) fn covers(&self, access: KeyAccess, keys: &KeyRange) -> bool {
         let mut next = &keys.start;
         loop {
             match self.end_of(access, next) {
@@ -266,37 +266,37 @@ impl Auth {
     }
 
     /// Refusals come in etcd's order. After one the state is of no use.
-    fn apply(&mut self, change: Change, index: u64) -> Result<(), AuthFailure> {
+    fn apply(&mut self, change: AuthChange, index: u64) -> Result<(), AuthFailure> {
         let is_enabled = self.is_enabled();
         let next = self.record.changes + 1;
         let keep_root = |is_root: bool| require(!(is_enabled && is_root), AuthFailure::InvalidManagement);
         match change {
-            Change::Enable => {
+            AuthChange::Enable => {
                 let root = self.record.users.get(ROOT).ok_or(AuthFailure::NoRootUser)?;
                 require(root.roles.contains(ROOT), AuthFailure::NoRootRole)?;
                 self.record.enabled_at.get_or_insert(index);
                 // etcd does not count it.
                 return Ok(());
             }
-            Change::Disable if !is_enabled => return Ok(()),
-            Change::Disable => self.record.enabled_at = None,
-            Change::AddUser { user: name, hash } => {
+            AuthChange::Disable if !is_enabled => return Ok(()),
+            AuthChange::Disable => self.record.enabled_at = None,
+            AuthChange::AddUser { user: name, hash } => {
                 require(!name.is_empty(), AuthFailure::EmptyUser)?;
                 require(name.len() <= MAX_NAME_BYTES, AuthFailure::TooLarge)?;
                 require(!self.record.users.contains_key(&name), AuthFailure::UserExists)?;
                 self.put_user(name, User { hash, generation: next, roles: BTreeSet::new() });
             }
-            Change::DeleteUser { user: name } => {
+            AuthChange::DeleteUser { user: name } => {
                 keep_root(name == ROOT)?;
                 self.take_user(&name)?;
             }
-            Change::SetPassword { user: name, hash } => {
+            AuthChange::SetPassword { user: name, hash } => {
                 let mut user = self.take_user(&name)?;
                 user.hash = user.hash.is_some().then_some(hash);
                 user.generation = next;
                 self.put_user(name, user);
             }
-            Change::GrantRole { user: name, role } => {
+            AuthChange::GrantRole { user: name, role } => {
                 let mut user = self.take_user(&name)?;
                 require(role == ROOT || self.record.roles.contains_key(&role), AuthFailure::RoleNotFound)?;
                 let is_new = user.roles.insert(role);
@@ -306,19 +306,19 @@ impl Auth {
                     return Ok(());
                 }
             }
-            Change::RevokeRole { user: name, role } => {
+            AuthChange::RevokeRole { user: name, role } => {
                 keep_root(name == ROOT && role == ROOT)?;
                 let mut user = self.take_user(&name)?;
                 require(user.roles.remove(&role), AuthFailure::RoleNotGranted)?;
                 self.put_user(name, user);
             }
-            Change::AddRole { role: name } => {
+            AuthChange::AddRole { role: name } => {
                 require(!name.is_empty(), AuthFailure::EmptyRole)?;
                 require(name.len() <= MAX_NAME_BYTES, AuthFailure::TooLarge)?;
                 require(!self.record.roles.contains_key(&name), AuthFailure::RoleExists)?;
                 self.put_role(name, Role::new());
             }
-            Change::DeleteRole { role } => {
+            AuthChange::DeleteRole { role } => {
                 keep_root(role == ROOT)?;
                 self.take_role(&role)?;
                 for name in self.users_with(&role) {
@@ -327,14 +327,14 @@ impl Auth {
                     self.put_user(name, user);
                 }
             }
-            Change::GrantPermission { role: name, keys, permission } => {
+            AuthChange::GrantPermission { role: name, keys, permission } => {
                 require(!keys.start.is_empty() && !keys.is_empty(), AuthFailure::InvalidManagement)?;
                 require(keys.start.len().max(keys.end.len()) <= MAX_KEY_BYTES + 1, AuthFailure::TooLarge)?;
                 let mut role = self.take_role(&name)?;
                 role.insert((keys.start, keys.end), permission);
                 self.put_role(name, role);
             }
-            Change::RevokePermission { role: name, keys } => {
+            AuthChange::RevokePermission { role: name, keys } => {
                 let mut role = self.take_role(&name)?;
                 role.remove(&(keys.start, keys.end)).ok_or(AuthFailure::PermissionNotGranted)?;
                 self.put_role(name, role);
@@ -351,11 +351,11 @@ mod tests {
 
     use super::*;
 
-    fn after(changes: impl IntoIterator<Item = Change>) -> Auth {
+    fn after(changes: impl IntoIterator<Item = AuthChange>) -> Auth {
         let root = [
-            Change::AddUser { user: ROOT.into(), hash: Some(PasswordHash("secret hash".into())) },
-            Change::GrantRole { user: ROOT.into(), role: ROOT.into() },
-            Change::Enable,
+            AuthChange::AddUser { user: ROOT.into(), hash: Some(PasswordHash("secret hash".into())) },
+            AuthChange::GrantRole { user: ROOT.into(), role: ROOT.into() },
+            AuthChange::Enable,
         ];
         root.into_iter().chain(changes).fold(Auth::default(), |auth, change| auth.changed(change, 1).unwrap())
     }
@@ -368,33 +368,33 @@ mod tests {
     proptest! {
         #[test]
         fn a_range_is_allowed_if_each_key_that_it_can_have_is(granted in prop::collection::vec(range(), 0..6), keys in range()) {
-            let mut changes = vec![Change::AddUser { user: "u".into(), hash: None }];
+            let mut changes = vec![AuthChange::AddUser { user: "u".into(), hash: None }];
             for role in ["0", "1"] {
-                changes.extend([Change::AddRole { role: role.into() }, Change::GrantRole { user: "u".into(), role: role.into() }]);
+                changes.extend([AuthChange::AddRole { role: role.into() }, AuthChange::GrantRole { user: "u".into(), role: role.into() }]);
             }
             changes.extend(granted.iter().enumerate().map(|(at, keys)| {
-                Change::GrantPermission { role: (at % 2).to_string(), keys: keys.clone(), permission: Permission::Read }
+                AuthChange::GrantPermission { role: (at % 2).to_string(), keys: keys.clone(), permission: Permission::Read }
             }));
             let (auth, caller) = (after(changes), Caller::Certificate("u".into()));
             let may = |access| auth.check(Some(&caller), &[Need::Keys(access, keys.clone())]).is_ok();
             // One byte longer than any bound, and with a higher byte.
             let all = (1..=3).flat_map(|length| (0..64u8).map(move |n| [n % 4, n / 4 % 4, n / 16][..length].to_vec()));
             let expected = all.filter(|key| keys.contains(key)).all(|key| granted.iter().any(|it| it.contains(&key)));
-            prop_assert_eq!((may(Access::Read), may(Access::Write)), (expected, false));
+            prop_assert_eq!((may(KeyAccess::Read), may(KeyAccess::Write)), (expected, false));
         }
     }
 
-    fn change() -> impl Strategy<Value = Change> {
+    fn change() -> impl Strategy<Value = AuthChange> {
         (0..10, "[a-c]", "[x-z]", range()).prop_map(|(kind, user, role, keys)| match kind {
-            0 => Change::AddUser { user, hash: Some(PasswordHash("first".into())) },
-            1 => Change::DeleteUser { user },
-            2 => Change::SetPassword { user, hash: PasswordHash(role) },
-            3 | 4 => Change::GrantRole { user, role },
-            5 => Change::RevokeRole { user, role },
-            6 => Change::AddRole { role },
-            7 => Change::DeleteRole { role },
-            8 => Change::GrantPermission { role, keys, permission: Permission::Read },
-            _ => Change::RevokePermission { role, keys },
+            0 => AuthChange::AddUser { user, hash: Some(PasswordHash("first".into())) },
+            1 => AuthChange::DeleteUser { user },
+            2 => AuthChange::SetPassword { user, hash: PasswordHash(role) },
+            3 | 4 => AuthChange::GrantRole { user, role },
+            5 => AuthChange::RevokeRole { user, role },
+            6 => AuthChange::AddRole { role },
+            7 => AuthChange::DeleteRole { role },
+            8 => AuthChange::GrantPermission { role, keys, permission: Permission::Read },
+            _ => AuthChange::RevokePermission { role, keys },
         })
     }
 
@@ -421,9 +421,13 @@ mod tests {
     #[test]
     fn the_encoding_is_fixed() {
         let auth = after([
-            Change::AddUser { user: "a".into(), hash: None },
-            Change::AddRole { role: "r".into() },
-            Change::GrantPermission { role: "r".into(), keys: KeyRange::one("k"), permission: Permission::ReadWrite },
+            AuthChange::AddUser { user: "a".into(), hash: None },
+            AuthChange::AddRole { role: "r".into() },
+            AuthChange::GrantPermission {
+                role: "r".into(),
+                keys: KeyRange::one("k"),
+                permission: Permission::ReadWrite,
+            },
         ]);
         let users = b"\x02\x01a\x00\x03\x00\x04root\x01\x0bsecret hash\x01\x01\x04root";
         assert_eq!(auth.encode(), [&b"\x40\x05\x01\x01"[..], users, b"\x01\x01r\x01\x01k\x00\x02"].concat());
@@ -431,8 +435,8 @@ mod tests {
 
     #[test]
     fn a_change_copies_no_other_user_or_role() {
-        let before = after(["a", "b"].map(|role| Change::AddRole { role: role.into() }));
-        let changed = before.changed(Change::DeleteRole { role: "a".into() }, 2).unwrap();
+        let before = after(["a", "b"].map(|role| AuthChange::AddRole { role: role.into() }));
+        let changed = before.changed(AuthChange::DeleteRole { role: "a".into() }, 2).unwrap();
         assert!(std::ptr::eq(&raw const before.users()[ROOT], &raw const changed.users()[ROOT]));
         assert!(std::ptr::eq(&raw const before.roles()["b"], &raw const changed.roles()["b"]));
         assert!(std::ptr::eq(&raw const before.keys["b"], &raw const changed.keys["b"]));
@@ -443,12 +447,12 @@ mod tests {
         let grant = |number: u32| {
             let start = Bytes::from([&number.to_be_bytes()[..], &[1; 4000]].concat());
             let keys = KeyRange { end: [&start[..], &[1]].concat().into(), start };
-            Change::GrantPermission { role: "r".into(), keys, permission: Permission::Read }
+            AuthChange::GrantPermission { role: "r".into(), keys, permission: Permission::Read }
         };
-        let full = after([Change::AddRole { role: "r".into() }].into_iter().chain((0..261).map(grant)));
+        let full = after([AuthChange::AddRole { role: "r".into() }].into_iter().chain((0..261).map(grant)));
         assert_eq!(full.changed(grant(261), 2).err(), Some(AuthFailure::TooLarge));
-        assert!(full.changed(Change::DeleteRole { role: "r".into() }, 2).is_ok());
-        assert_eq!(full.changed(Change::AddRole { role: "r".repeat(257) }, 2).err(), Some(AuthFailure::TooLarge));
+        assert!(full.changed(AuthChange::DeleteRole { role: "r".into() }, 2).is_ok());
+        assert_eq!(full.changed(AuthChange::AddRole { role: "r".repeat(257) }, 2).err(), Some(AuthFailure::TooLarge));
     }
 
     /// etcd's CVE-2021-28235.

@@ -41,7 +41,7 @@ impl Default for Tokens {
 }
 
 impl Tokens {
-    /// The time as a [login](super::Command::LogIn) has it.
+    /// The time as a [login](super::AuthCommand::LogIn) has it.
     pub fn now() -> u64 {
         SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default().as_secs()
     }
@@ -72,16 +72,16 @@ impl Tokens {
 
 #[cfg(test)]
 mod tests {
-    use super::super::{Change, PasswordHash, ROOT};
+    use super::super::{AuthChange, PasswordHash, ROOT};
     use super::*;
 
     #[test]
     fn a_token_ends_without_use_with_its_generation_and_when_authentication_is_switched_off() {
         let root = || ROOT.to_owned();
         let changes = [
-            Change::AddUser { user: root(), hash: None },
-            Change::GrantRole { user: root(), role: root() },
-            Change::Enable,
+            AuthChange::AddUser { user: root(), hash: None },
+            AuthChange::GrantRole { user: root(), role: root() },
+            AuthChange::Enable,
         ];
         let auth = changes.into_iter().fold(Auth::default(), |auth, change| auth.changed(change, 1).unwrap());
         let tokens = Tokens::default();
@@ -90,8 +90,8 @@ mod tests {
         assert!(works(&auth, 1010) && works(&auth, 1020) && !works(&auth, 1031));
 
         let changed = |change| auth.changed(change, 3).unwrap();
-        assert!(works(&changed(Change::AddRole { role: "other".into() }), 1020));
-        assert!(!works(&changed(Change::SetPassword { user: root(), hash: PasswordHash("new".into()) }), 1020));
-        assert!(!works(&changed(Change::Disable).changed(Change::Enable, 4).unwrap(), 1020));
+        assert!(works(&changed(AuthChange::AddRole { role: "other".into() }), 1020));
+        assert!(!works(&changed(AuthChange::SetPassword { user: root(), hash: PasswordHash("new".into()) }), 1020));
+        assert!(!works(&changed(AuthChange::Disable).changed(AuthChange::Enable, 4).unwrap(), 1020));
     }
 }

@@ -5,7 +5,7 @@ use raft_core::GroupId;
 use rocksdb::{DB, DBPinnableSlice, DEFAULT_COLUMN_FAMILY_NAME, ReadOptions};
 
 use super::values::MISSING;
-use super::{Place, Record, Tag, stored_key};
+use super::{Record, Tag, ValueLocation, stored_key};
 use crate::base::error::KvError;
 use crate::base::monitor::KvMonitor;
 use crate::buffer::value_cache::{LONGEST_CACHED, ValueCache};
@@ -80,7 +80,7 @@ impl<'a> StoredValues<'a> {
     /// last resort.
     pub(super) fn fetch(
         &self,
-        places: &[Place],
+        places: &[ValueLocation],
         buffered: impl Fn(&[u8]) -> Option<&'a [u8]>,
         missing: impl Fn(&[u8]) -> Result<Option<Vec<u8>>, KvError>,
     ) -> Result<Vec<Fetched<'a>>, KvError> {

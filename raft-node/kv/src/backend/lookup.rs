@@ -5,8 +5,8 @@ use rocksdb::{ErrorKind, ReadOptions, ReadTier};
 use super::Backend;
 use super::record::{Record, Value};
 use crate::base::error::KvError;
-use crate::buffer::recent::Found;
-use crate::buffer::records::Change;
+use crate::buffer::recent::CachedLookup;
+use crate::buffer::records::BufferedChange;
 use crate::db::layout::{DATA, data_key};
 
 /// Where a key is looked for.
@@ -115,12 +115,12 @@ impl Backend {
     }
 
     /// The newest change of a key, if it is in one of the buffers.
-    fn changed(&self, key: &[u8]) -> Option<Change<'_>> {
+    fn changed(&self, key: &[u8]) -> Option<BufferedChange<'_>> {
         self.active.get(key).or_else(|| self.flushing.as_ref()?.get(key))
     }
 
     /// What the caches know of a key that has no change in the buffers.
-    fn known(&self, key: &[u8]) -> Option<&Found> {
+    fn known(&self, key: &[u8]) -> Option<&CachedLookup> {
         self.recent.get(key).or_else(|| self.written_records.get(key))
     }
 

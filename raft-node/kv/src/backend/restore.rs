@@ -5,7 +5,7 @@ use std::sync::Arc;
 use raft_core::{GroupId, LogId, LogIndex, Membership, SnapshotMeta, Term};
 use rocksdb::{DB, WriteBatch};
 
-use super::{Backend, CLUSTER_ID_KEY, Content, MARKS_KEY, STATE_KEY};
+use super::{Backend, CLUSTER_ID_KEY, MARKS_KEY, STATE_KEY, StagedFiles};
 use crate::base::error::KvError;
 use crate::base::identity::{HISTORY, MARKS, RESTORED, SEPARATE_VALUES};
 use crate::buffer::Buffer;
@@ -23,7 +23,7 @@ impl Backend {
 
     /// Replaces the state by a snapshot that was made into files. The old one stays on the disk until
     /// [`clear_after_restore`](Self::clear_after_restore).
-    pub(crate) fn restore(&mut self, meta: &SnapshotMeta, (space, files): Content) -> Result<(), KvError> {
+    pub(crate) fn restore(&mut self, meta: &SnapshotMeta, (space, files): StagedFiles) -> Result<(), KvError> {
         self.finish_flush()?;
         self.views.outdate();
         files.ingest_anywhere(&self.db).map_err(|error| error.of_store(&self.dir, "restoring"))?;

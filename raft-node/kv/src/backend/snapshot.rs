@@ -57,20 +57,20 @@ impl Backend {
 ///
 /// The iterators are made one after the other. The only write that can come between them is that of the cut's
 /// buffer, which counts before the database in either case.
-struct View<'a> {
+struct PinnedIterator<'a> {
     data: DBRawIterator<'a>,
     history: [DBRawIterator<'a>; Tag::ALL.len()],
     sessions: DBRawIterator<'a>,
 }
 
-impl<'a> View<'a> {
+impl<'a> PinnedIterator<'a> {
     fn of(db: &'a DB, space: GroupId) -> Self {
         let of = |tag| db.raw_iterator_opt(range(space, tag));
-        View { data: of(DATA), history: Tag::ALL.map(|tag| of(tag.byte())), sessions: of(SESSION) }
+        PinnedIterator { data: of(DATA), history: Tag::ALL.map(|tag| of(tag.byte())), sessions: of(SESSION) }
     }
 }
 
-/// The state at one point in time: a [`View`] of the database, and the buffer that was on its way there.
+/// The state at one point in time: a [`PinnedIterator`] of the database, and the buffer that was on its way there.
 ///
 /// A view borrows the database, so each cut has a thread that owns both. It waits until the cut is to be written.
 struct KvCut {
@@ -102,7 +102,7 @@ impl KvCut {
         let (go, gone) = channel::<SyncSender<io::Result<Vec<u8>>>>();
         let (fixed, is_fixed) = channel();
         let thread = Builder::new().name("kv-cut".into()).spawn(move || {
-            let view = View::of(&db, space);
+            let view = PinnedIterator::of(&db, space);
             let _ = fixed.send(());
             // The cut was urgent; what follows is not.
             yield_to_others();
@@ -153,7 +153,7 @@ struct Stream {
 impl Stream {
     fn write_all(
         &mut self,
-        view: View<'_>,
+        view: PinnedIterator<'_>,
         space: GroupId,
         buffer: Option<&Buffer>,
         mut filter: Option<Filter>,

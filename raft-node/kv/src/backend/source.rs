@@ -2,7 +2,7 @@
 
 use super::fetch::Fetched;
 use super::values::cache_if_short;
-use super::{Backend, Bounds, KnownGaps, Place, Reach, Record, Replaced, Tag, Value, Visited};
+use super::{Backend, Bounds, KnownGaps, Reach, Record, Replaced, Tag, Value, ValueLocation, Visited};
 use crate::base::error::KvError;
 use crate::base::monitor::KvMonitor;
 use crate::buffer::value_cache::{LONGEST_CACHED, ValueCache};
@@ -21,7 +21,7 @@ pub(crate) trait Source {
     fn tagged(&self, tag: Tag, key: &[u8]) -> Result<Option<Vec<u8>>, KvError>;
 
     /// The values at these places, in their order.
-    fn values(&self, places: &[Place]) -> Result<Vec<Fetched<'_>>, KvError>;
+    fn values(&self, places: &[ValueLocation]) -> Result<Vec<Fetched<'_>>, KvError>;
 
     /// The record that a change has put, if that was stored with a separate value. A long value comes inside the record.
     /// A short one is left in the cache, for [`values`](Self::values).
@@ -92,7 +92,7 @@ impl Source for Backend {
         Backend::tagged(self, tag, key)
     }
 
-    fn values(&self, places: &[Place]) -> Result<Vec<Fetched<'_>>, KvError> {
+    fn values(&self, places: &[ValueLocation]) -> Result<Vec<Fetched<'_>>, KvError> {
         Backend::values(self, places)
     }
 

@@ -38,7 +38,7 @@ pub(crate) struct Staging {
 }
 
 /// A snapshot as files, and the space in which their keys are.
-pub(crate) type Content = (GroupId, Files);
+pub(crate) type StagedFiles = (GroupId, Files);
 
 impl Backend {
     /// Snapshots get the spaces after the present one, so a backend must have only one of these.
@@ -49,7 +49,7 @@ impl Backend {
 
 impl Staging {
     /// Makes files of a snapshot, in a space of its own.
-    pub(crate) fn read(&self, data: &mut dyn Read) -> Result<Content, RestoreError<KvError>> {
+    pub(crate) fn read(&self, data: &mut dyn Read) -> Result<StagedFiles, RestoreError<KvError>> {
         let space = {
             let mut last = self.space.lock();
             *last = next_space(*last);

@@ -3,7 +3,7 @@
 use super::lookup::is_out_of_reach;
 use super::{Backend, Reach};
 use crate::base::error::KvError;
-use crate::buffer::records::Change;
+use crate::buffer::records::BufferedChange;
 use crate::db::layout::{BY_KEY, CHANGE, LEASED, META, VALUE};
 
 /// A sorted map of its own, which is flushed, cut and restored together with the user's keys. The
@@ -71,7 +71,7 @@ impl Backend {
     }
 
     /// The newest change of a key under a tag, if it is in one of the buffers.
-    pub(super) fn buffered(&self, tag: Tag, key: &[u8]) -> Option<Change<'_>> {
+    pub(super) fn buffered(&self, tag: Tag, key: &[u8]) -> Option<BufferedChange<'_>> {
         self.active.tagged.get(tag.byte(), key).or_else(|| self.flushing.as_ref()?.tagged.get(tag.byte(), key))
     }
 

@@ -12,15 +12,15 @@ pub(super) const MISSING: &str = "a value is missing in its history";
 
 /// Where a separate value is.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Place {
+pub(crate) struct ValueLocation {
     pub(super) id: ChangeId,
     pub(crate) length: u32,
 }
 
-impl Place {
+impl ValueLocation {
     /// `None`: the record has its value inline.
-    pub(crate) fn of(record: Record<'_>) -> Option<Place> {
-        record.value_id().map(|id| Place { id, length: record.value_len() as u32 })
+    pub(crate) fn of(record: Record<'_>) -> Option<ValueLocation> {
+        record.value_id().map(|id| ValueLocation { id, length: record.value_len() as u32 })
     }
 }
 
@@ -57,7 +57,7 @@ impl Backend {
     }
 
     /// The values at these places.
-    pub(super) fn values(&self, places: &[Place]) -> Result<Vec<Fetched<'_>>, KvError> {
+    pub(super) fn values(&self, places: &[ValueLocation]) -> Result<Vec<Fetched<'_>>, KvError> {
         let stored = StoredValues { db: &self.db, space: self.space, cache: &self.value_cache, monitor: &self.monitor };
         stored.fetch(places, |id| self.buffered(Tag::Value, id).flatten(), |_| Ok(None))
     }

@@ -20,11 +20,11 @@ use self_cell::self_cell;
 use super::fetch::{Fetched, StoredValues};
 use super::retention::{Retention, Share};
 use super::walk::{Cursor, iterator_before, stored_end, walk_merged};
-use super::{Backend, Bounds, Place, Reach, Replaced, Source, Tag, Visited, stored_key};
+use super::{Backend, Bounds, Reach, Replaced, Source, Tag, ValueLocation, Visited, stored_key};
 use crate::base::error::KvError;
 use crate::base::monitor::KvMonitor;
 use crate::buffer::list::List;
-use crate::buffer::records::Change;
+use crate::buffer::records::BufferedChange;
 use crate::buffer::value_cache::ValueCache;
 use crate::buffer::{Buffer, Changed, newest};
 use crate::db::layout::{DATA, group_key};
@@ -167,7 +167,7 @@ impl Backend {
         index: impl Iterator<Item = (Vec<u8>, Option<Vec<u8>>)>,
     ) -> Excerpt {
         let mut excerpt = Excerpt::default();
-        let mut copy = |key: &[u8], change: Change<'_>| excerpt.keys.append(key, &[change.unwrap_or_default()]);
+        let mut copy = |key: &[u8], change: BufferedChange<'_>| excerpt.keys.append(key, &[change.unwrap_or_default()]);
         for (start, end) in keys {
             // A single key does not need the order of the buffer, which makes each later put more expensive.
             if end.is_some_and(|end| end.strip_suffix(&[0]) == Some(start)) {
@@ -200,7 +200,7 @@ fn within<'a>(list: &'a List, (start, end): Bounds<'a>) -> impl Iterator<Item = 
 }
 
 /// An excerpt's copy as a change.
-fn change(copy: &[u8]) -> Change<'_> {
+fn change(copy: &[u8]) -> BufferedChange<'_> {
     (!copy.is_empty()).then_some(copy)
 }
 
@@ -303,7 +303,7 @@ pub(crate) struct Layers<'a> {
 }
 
 impl Layers<'_> {
-    fn buffered(&self, tag: Tag, key: &[u8]) -> Option<Change<'_>> {
+    fn buffered(&self, tag: Tag, key: &[u8]) -> Option<BufferedChange<'_>> {
         let list = if tag == Tag::Value { &self.excerpt.values } else { &self.excerpt.changes };
         list.get(key).map(Some).or_else(|| self.view.flushing.as_ref()?.tagged.get(tag.byte(), key))
     }
@@ -332,7 +332,7 @@ impl Source for Layers<'_> {
         }
     }
 
-    fn values(&self, places: &[Place]) -> Result<Vec<Fetched<'_>>, KvError> {
+    fn values(&self, places: &[ValueLocation]) -> Result<Vec<Fetched<'_>>, KvError> {
         let view = self.view;
         let buffered = |id: &[u8]| self.buffered(Tag::Value, id).flatten();
         let stored =

@@ -108,13 +108,13 @@ pub(crate) enum Weight {
 }
 
 /// The right to a thread and a view.
-pub(crate) struct Turn {
+pub(crate) struct ReadPermit {
     permit: OwnedSemaphorePermit,
     heavy_turns: Arc<Semaphore>,
     weight: Weight,
 }
 
-impl Turn {
+impl ReadPermit {
     /// Whether a read that has done so much work may go on. For that a light turn may have to become a heavy one. If no
     /// heavy turn is free, the read must give up its turn and its view, and begin again as a heavy read.
     pub(crate) fn covers(&mut self, work: u64) -> bool {
@@ -144,13 +144,13 @@ pub(crate) struct Ticket<'a> {
 
 impl Readers {
     /// Waits for a turn. The caller must not have another.
-    pub(crate) async fn turn(&self, weight: Weight) -> Turn {
+    pub(crate) async fn turn(&self, weight: Weight) -> ReadPermit {
         let turns = match weight {
             Weight::Light => &self.light_turns,
             Weight::Heavy => &self.heavy_turns,
         };
         let permit = turns.clone().acquire_owned().await.expect("the semaphores are never closed");
-        Turn { permit, heavy_turns: self.heavy_turns.clone(), weight }
+        ReadPermit { permit, heavy_turns: self.heavy_turns.clone(), weight }
     }
 
     pub(crate) fn enter(&self, start: Start) -> Ticket<'_> {

@@ -23,7 +23,7 @@ use hashbrown::HashTable;
 use smallvec::SmallVec;
 
 use key::{Head, Key};
-use records::{Change, Place, Records, Update};
+use records::{BufferedChange, RecordOffset, Records, Update};
 use tagged::Tagged;
 
 /// Size from which a value is stored in a blob file, apart from its key, in bytes. It would have a block to itself
@@ -44,7 +44,7 @@ thread_local! {
 }
 
 /// A key of a buffer, and its newest change there.
-pub(super) type Changed<'a> = (&'a [u8], Change<'a>);
+pub(super) type Changed<'a> = (&'a [u8], BufferedChange<'a>);
 
 /// Merges the changes of two sources, both in the order of their keys. Of a key that is in both, the `newer` one counts.
 pub(super) fn newest<'a>(
@@ -66,7 +66,7 @@ pub(super) fn newest<'a>(
 struct Slot {
     /// Spares a look at each key when the table grows.
     hash: u32,
-    place: Place,
+    place: RecordOffset,
     /// Its position in `heads`.
     number: u32,
 }
@@ -91,7 +91,7 @@ pub(super) struct Buffer {
     slots: HashTable<Slot>,
     hasher: RandomState,
     /// Close together, for going through all keys: by their records that takes ten times as long.
-    heads: Vec<(Head, Place)>,
+    heads: Vec<(Head, RecordOffset)>,
     records: Records,
     order: OnceLock<BTreeSet<Key>>,
     scans: AtomicUsize,
@@ -150,7 +150,7 @@ impl Buffer {
     }
 
     /// The change of a key, if it has one here.
-    pub(super) fn get(&self, key: &[u8]) -> Option<Change<'_>> {
+    pub(super) fn get(&self, key: &[u8]) -> Option<BufferedChange<'_>> {
         let hash = self.hash(key);
         let slot = self.slots.find(widened(hash), |slot| slot.hash == hash && self.records.key(slot.place) == key)?;
         Some(self.records.change(slot.place))
@@ -165,7 +165,7 @@ impl Buffer {
         let hashes: SmallVec<u32, AT_ONCE> = keys.map(|key| self.hash(key)).collect();
         // To compare the keys would wait for their records. A wrong one is only loaded in vain.
         let slots = hashes.iter().filter_map(|&hash| self.slots.find(widened(hash), |slot| slot.hash == hash));
-        let places: SmallVec<Place, AT_ONCE> = slots.map(|slot| slot.place).collect();
+        let places: SmallVec<RecordOffset, AT_ONCE> = slots.map(|slot| slot.place).collect();
         #[cfg(test)]
         PREFETCHED.with_borrow_mut(|all| all.push(places.len()));
         self.records.prefetch(places.iter().copied(), self.average_record());
@@ -179,7 +179,7 @@ impl Buffer {
 
     /// A key as it is compared.
     #[inline]
-    fn ranked(&self, &(head, place): &(Head, Place)) -> (Head, &[u8]) {
+    fn ranked(&self, &(head, place): &(Head, RecordOffset)) -> (Head, &[u8]) {
         (head, self.records.key(place))
     }
 
@@ -335,7 +335,7 @@ mod tests {
                 buffer.delete(&key.to_be_bytes());
             }
         }
-        let heads = (buffer.heads.capacity() + buffer.heads.len()) * size_of::<(Head, Place)>();
+        let heads = (buffer.heads.capacity() + buffer.heads.len()) * size_of::<(Head, RecordOffset)>();
         let (says, takes) = (buffer.bytes(), buffer.records.bytes() + buffer.slots.allocation_size() + heads);
         assert!(says.abs_diff(takes) < takes / 10, "{says} and {takes}");
         buffer.set_sessions(vec![(1, Some(vec![0; 5000])), (2, None)]);

@@ -19,14 +19,14 @@ const OVERHEAD: usize = 128;
 
 /// What the database said about a key.
 #[derive(Clone, Debug)]
-pub(crate) struct Found {
+pub(crate) struct CachedLookup {
     /// The cache's epoch when the database said so: how often the database had changed by then.
     epoch: u64,
     /// `None`: there is no such key.
     value: Option<(u64, Box<[u8]>)>,
 }
 
-impl Found {
+impl CachedLookup {
     /// Revision and value, if there is such a key.
     pub(crate) fn value(&self) -> Option<(u64, &[u8])> {
         self.value.as_ref().map(|(revision, value)| (*revision, &value[..]))
@@ -36,8 +36,8 @@ impl Found {
 #[derive(Clone, Debug)]
 struct Bytes;
 
-impl Weighter<Key, Found> for Bytes {
-    fn weight(&self, key: &Key, found: &Found) -> u64 {
+impl Weighter<Key, CachedLookup> for Bytes {
+    fn weight(&self, key: &Key, found: &CachedLookup) -> u64 {
         (OVERHEAD + key.bytes().len() + found.value.as_ref().map_or(0, |(_, value)| value.len())) as u64
     }
 }
@@ -48,7 +48,7 @@ impl Weighter<Key, Found> for Bytes {
 /// changes only when a buffer is written to it: then all entries are forgotten ([`expire`](Self::expire)). Until then,
 /// a read finds the changes in that buffer first.
 pub(crate) struct Recent {
-    cache: Cache<Key, Found, Bytes, RandomState>,
+    cache: Cache<Key, CachedLookup, Bytes, RandomState>,
     epoch: u64,
 }
 
@@ -61,7 +61,7 @@ impl Recent {
     }
 
     /// What is known of a key; `None` if the database has to be asked.
-    pub(crate) fn get(&self, key: &[u8]) -> Option<&Found> {
+    pub(crate) fn get(&self, key: &[u8]) -> Option<&CachedLookup> {
         self.cache.get(key).filter(|found| found.epoch == self.epoch)
     }
 
@@ -76,7 +76,7 @@ impl Recent {
     pub(crate) fn remember(&mut self, key: &[u8], value: Option<(u64, &[u8])>) {
         if value.is_none_or(|(_, value)| value.len() <= MAX_VALUE) {
             let value = value.map(|(revision, value)| (revision, value.into()));
-            self.cache.insert(Key::new(key), Found { epoch: self.epoch, value });
+            self.cache.insert(Key::new(key), CachedLookup { epoch: self.epoch, value });
         }
     }
 

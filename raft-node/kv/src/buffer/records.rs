@@ -26,7 +26,7 @@ const _: () = assert!(BLOCK <= 1 << u16::BITS && MAX_KEY_BYTES < 1 << u16::BITS,
 
 /// Where a record begins. Valid for the [`Records`] that returned it, until the record is moved.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Place {
+pub(super) struct RecordOffset {
     block: u32,
     offset: u16,
     /// Length of the key, so that its slice can be made without a look at the record.
@@ -34,7 +34,7 @@ pub(super) struct Place {
 }
 
 /// The newest change of a key: its revision and value as the database stores them, or `None` if it was deleted.
-pub(crate) type Change<'a> = Option<&'a [u8]>;
+pub(crate) type BufferedChange<'a> = Option<&'a [u8]>;
 
 /// A change that is to be recorded: the log index of its command and the user's value, or `None` to delete the key.
 pub(super) type Update<'a> = Option<(u64, &'a [u8])>;
@@ -58,12 +58,12 @@ pub(super) struct Records {
 
 impl Records {
     /// Adds a record with just enough room for this update.
-    pub(super) fn add(&mut self, key: &[u8], update: Update<'_>) -> Place {
+    pub(super) fn add(&mut self, key: &[u8], update: Update<'_>) -> RecordOffset {
         self.add_with_room(key, update, stored_len(update), false)
     }
 
     /// `alone`: it gets a block to itself even if it is small.
-    fn add_with_room(&mut self, key: &[u8], update: Update<'_>, room: usize, alone: bool) -> Place {
+    fn add_with_room(&mut self, key: &[u8], update: Update<'_>, room: usize, alone: bool) -> RecordOffset {
         let size = HEADER + key.len() + room;
         let number = if alone || size > LARGE { self.new_block(size) } else { self.shared_block_for(size) };
         let block = &mut self.blocks[number];
@@ -78,12 +78,12 @@ impl Records {
         block.resize(offset + size, 0);
         self.bytes += size;
         let key = u16::try_from(key.len()).expect("the store has refused longer keys");
-        Place { block: number as u32, offset: offset as u16, key }
+        RecordOffset { block: number as u32, offset: offset as u16, key }
     }
 
     /// Replaces the change in the record of `key`. Returns the record's new place, if it had to be moved.
     #[inline]
-    pub(super) fn update(&mut self, place: Place, key: &[u8], update: Update<'_>) -> Option<Place> {
+    pub(super) fn update(&mut self, place: RecordOffset, key: &[u8], update: Update<'_>) -> Option<RecordOffset> {
         let block = &mut self.blocks[place.block as usize];
         let ([room, _], stored) = (lengths(&block[usize::from(place.offset)..]), stored_len(update));
         let is_alone = HEADER + key.len() + room > LARGE || block.capacity() < BLOCK;
@@ -115,25 +115,25 @@ impl Records {
     }
 
     #[inline]
-    pub(super) fn key(&self, place: Place) -> &[u8] {
+    pub(super) fn key(&self, place: RecordOffset) -> &[u8] {
         &self.starting_at(place)[HEADER..][..usize::from(place.key)]
     }
 
     #[inline]
-    pub(super) fn change(&self, place: Place) -> Change<'_> {
+    pub(super) fn change(&self, place: RecordOffset) -> BufferedChange<'_> {
         let record = self.starting_at(place);
         let [_, stored] = lengths(record);
         (stored > 0).then(|| &record[HEADER + usize::from(place.key)..][..stored])
     }
 
     /// [Loads](cache_lines::load) the first `bytes` of these records.
-    pub(super) fn prefetch(&self, places: impl Iterator<Item = Place>, bytes: usize) {
+    pub(super) fn prefetch(&self, places: impl Iterator<Item = RecordOffset>, bytes: usize) {
         cache_lines::load(places.map(|place| self.starting_at(place)).map(|rest| rest.get(..bytes).unwrap_or(rest)));
     }
 
     /// The rest of a record's block, from the record on.
     #[inline]
-    fn starting_at(&self, place: Place) -> &[u8] {
+    fn starting_at(&self, place: RecordOffset) -> &[u8] {
         &self.blocks[place.block as usize][usize::from(place.offset)..]
     }
 

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::ops::Bound::{Included, Unbounded};
 
 use super::list::List;
-use super::records::Change;
+use super::records::BufferedChange;
 use super::{Changed, LARGE_VALUE_BYTES, newest};
 
 /// Memory that an entry of a map takes besides its bytes, roughly.
@@ -57,7 +57,7 @@ impl Tagged {
     }
 
     /// The change of a key, if it has one here.
-    pub(crate) fn get(&self, tag: u8, key: &[u8]) -> Option<Change<'_>> {
+    pub(crate) fn get(&self, tag: u8, key: &[u8]) -> Option<BufferedChange<'_>> {
         let section = self.sections.get(&tag)?;
         section.set.get(key).map(Option::as_deref).or_else(|| section.appended.get(key).map(Some))
     }

@@ -35,13 +35,13 @@ struct Segment {
 
 /// Invariant: each id in `records` is in exactly one segment.
 #[derive(Default)]
-struct Content {
+struct CacheContent {
     records: HashMap<ChangeId, Bytes>,
     /// The last one is being filled.
     segments: Vec<Segment>,
 }
 
-impl Content {
+impl CacheContent {
     fn remove_any_segment(&mut self) -> Segment {
         let mut segment = self.segments.swap_remove(rand::random_range(0..self.segments.len()));
         for id in segment.ids.drain(..) {
@@ -65,7 +65,7 @@ impl Content {
 /// memory, and so must not go into a reply.
 #[derive(Default)]
 pub(crate) struct ValueCache {
-    content: RwLock<Content>,
+    content: RwLock<CacheContent>,
     /// Changes only while the content is locked.
     most_segments: AtomicUsize,
 }

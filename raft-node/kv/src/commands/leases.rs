@@ -17,7 +17,7 @@ const LONGEST_GRACE: i64 = 60;
 const GROWTH_PER_KEY: u64 = 64;
 
 #[derive(Clone, Copy, Debug)]
-struct Lease {
+struct LeaseTimer {
     ttl: i64,
     /// Index of the entry that has granted or last renewed it.
     renewed: u64,
@@ -28,7 +28,7 @@ struct Lease {
     bytes: u64,
 }
 
-impl Lease {
+impl LeaseTimer {
     fn grace(&self) -> i64 {
         self.ttl.min(LONGEST_GRACE)
     }
@@ -44,7 +44,7 @@ pub(crate) struct Expired {
 
 #[derive(Debug)]
 pub(crate) struct Leases {
-    all: BTreeMap<i64, Lease>,
+    all: BTreeMap<i64, LeaseTimer>,
     /// Grace, deadline and id. Leases whose grace lasts can be passed over together.
     by_deadline: BTreeSet<(i64, Instant, i64)>,
     /// Bytes and id of those that have keys.
@@ -81,10 +81,10 @@ impl Leases {
     /// Grants a lease, or renews it by the entry at index `renewed`.
     pub(crate) fn set(&mut self, id: i64, ttl: i64, renewed: u64, now: Instant) {
         let bytes = self.bytes(id).unwrap_or(0);
-        self.insert(id, Lease { ttl, renewed, deadline: now + seconds(ttl), is_ending: false, bytes });
+        self.insert(id, LeaseTimer { ttl, renewed, deadline: now + seconds(ttl), is_ending: false, bytes });
     }
 
-    fn insert(&mut self, id: i64, lease: Lease) {
+    fn insert(&mut self, id: i64, lease: LeaseTimer) {
         if let Some(old) = self.all.insert(id, lease) {
             self.by_deadline.remove(&(old.grace(), old.deadline, id));
         }
@@ -180,7 +180,7 @@ impl Leases {
             let Some(lease) = lease else { continue };
             needs_entry |= lease.is_ending || lease.ttl > LONGEST_GRACE;
             if !lease.is_ending {
-                self.insert(id, Lease { deadline: now + seconds(lease.ttl), ..lease });
+                self.insert(id, LeaseTimer { deadline: now + seconds(lease.ttl), ..lease });
             }
         }
         (!needs_entry).then_some(ttls)
@@ -191,7 +191,7 @@ impl Leases {
         let has_passed = move |grace: &i64| term == self.term && self.term_began + seconds(*grace) <= now;
         let due = move |grace| self.by_deadline.range((grace, self.origin, i64::MIN)..=(grace, now, i64::MAX));
         (MIN_TTL..=LONGEST_GRACE).take_while(has_passed).flat_map(due).filter_map(|&(_, _, id)| {
-            let Lease { renewed, bytes, .. } = *self.all.get(&id)?;
+            let LeaseTimer { renewed, bytes, .. } = *self.all.get(&id)?;
             Some(Expired { id, renewed, bytes })
         })
     }
@@ -206,7 +206,7 @@ impl Leases {
     /// Lets a lease expire now, unless an entry renews it.
     pub(crate) fn cut_short(&mut self, id: i64, now: Instant) {
         if let Some(lease) = self.all.get(&id).copied() {
-            self.insert(id, Lease { deadline: now, is_ending: true, ..lease });
+            self.insert(id, LeaseTimer { deadline: now, is_ending: true, ..lease });
         }
     }
 }

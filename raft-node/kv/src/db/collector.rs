@@ -147,7 +147,7 @@ impl Usage {
 
 /// Why garbage was not collected.
 #[derive(Debug, thiserror::Error)]
-enum Failure {
+enum CollectError {
     #[error(transparent)]
     Database(#[from] rocksdb::Error),
     #[error("the free space is unknown: {0}")]
@@ -170,7 +170,7 @@ enum Job {
 
 impl Job {
     /// Returns when the compaction has ended.
-    fn run(self, db: &DB) -> Result<(), Failure> {
+    fn run(self, db: &DB) -> Result<(), CollectError> {
         match self {
             Job::Sweep => compact(db, None, BottommostLevelCompaction::Skip).map(drop),
             Job::SweepBefore(space) => compact(db, Some(space), BottommostLevelCompaction::Skip).map(drop),
@@ -179,18 +179,18 @@ impl Job {
                 let share = ((files as f64 + 0.5) / all as f64).min(1.0).to_string();
                 let on = db.set_options(&[(RELOCATE, "true"), ("blob_garbage_collection_age_cutoff", &share)]);
                 let changed = on
-                    .map_err(Failure::from)
+                    .map_err(CollectError::from)
                     .and_then(|()| compact(db, None, BottommostLevelCompaction::ForceOptimized));
                 // Also after an error: options that could not be written to their file are in force nevertheless.
                 db.set_options(&[(RELOCATE, "false")])?;
-                if changed? { Ok(()) } else { Err(Failure::Compaction) }
+                if changed? { Ok(()) } else { Err(CollectError::Compaction) }
             }
         }
     }
 }
 
 /// Compacts all keys, or those of the spaces `before` one. Returns whether the database's files have changed meanwhile.
-fn compact(db: &DB, before: Option<GroupId>, last_level: BottommostLevelCompaction) -> Result<bool, Failure> {
+fn compact(db: &DB, before: Option<GroupId>, last_level: BottommostLevelCompaction) -> Result<bool, CollectError> {
     let mut options = CompactOptions::default();
     options.set_bottommost_level_compaction(last_level);
     // The bindings do not return the outcome.
@@ -201,11 +201,11 @@ fn compact(db: &DB, before: Option<GroupId>, last_level: BottommostLevelCompacti
     // Space 0 is no space.
     db.compact_range_opt(before.map(|_| 1u64.to_be_bytes()), before.map(|space| space.0.to_be_bytes()), &options);
     let (errors_now, version_now) = counts()?;
-    if errors_now > errors { Err(Failure::Compaction) } else { Ok(version_now != version) }
+    if errors_now > errors { Err(CollectError::Compaction) } else { Ok(version_now != version) }
 }
 
 /// Rewrites the files of a range, whose deleted keys then leave no trace. That is left to RocksDB if there is no room.
-fn clear_deleted_keys(db: &DB, first: &[u8], last: &[u8], room_for_tables: u64) -> Result<(), Failure> {
+fn clear_deleted_keys(db: &DB, first: &[u8], last: &[u8], room_for_tables: u64) -> Result<(), CollectError> {
     if Reserve::fair(db.path())?.room(db.path())? >= Usage::of(db)?.tables.min(room_for_tables) {
         let mut options = CompactOptions::default();
         options.set_bottommost_level_compaction(BottommostLevelCompaction::ForceOptimized);
@@ -215,7 +215,7 @@ fn clear_deleted_keys(db: &DB, first: &[u8], last: &[u8], room_for_tables: u64) 
 }
 
 /// What the store asks of the collector.
-enum Request {
+enum CollectRequest {
     SweepBefore(GroupId),
     ClearDeletedKeys { first: Vec<u8>, last: Vec<u8> },
 }
@@ -309,7 +309,7 @@ impl Schedule {
     }
 
     /// Does the next job, if one is due. Returns the time until the next look.
-    fn step(&mut self, db: &DB, is_short_of_space: bool, now: Instant) -> Result<Duration, Failure> {
+    fn step(&mut self, db: &DB, is_short_of_space: bool, now: Instant) -> Result<Duration, CollectError> {
         let before = Usage::of(db)?;
         let job = match self.restored {
             Some(space) => Some(Job::SweepBefore(space)),
@@ -340,7 +340,7 @@ impl Schedule {
 pub(crate) struct Collector {
     db: Arc<DB>,
     /// `None` once it is being stopped.
-    requests: Option<Sender<Request>>,
+    requests: Option<Sender<CollectRequest>>,
     stopping: Arc<AtomicBool>,
     holds: Arc<()>,
     thread: Option<JoinHandle<()>>,
@@ -357,8 +357,8 @@ impl Collector {
             loop {
                 Usage::tell(&shared, &monitor, schedule.room_for_tables);
                 match news.recv_timeout(pause) {
-                    Ok(Request::SweepBefore(space)) => schedule.restored = Some(space),
-                    Ok(Request::ClearDeletedKeys { first, last }) => {
+                    Ok(CollectRequest::SweepBefore(space)) => schedule.restored = Some(space),
+                    Ok(CollectRequest::ClearDeletedKeys { first, last }) => {
                         if let Err(error) = clear_deleted_keys(&shared, &first, &last, schedule.room_for_tables) {
                             tracing::warn!(%error, "deleted keys stay in the files for now");
                         }
@@ -386,15 +386,15 @@ impl Collector {
 
     /// The state in `space` has replaced others, which are deleted. Their room is needed soon: for the next snapshot.
     pub(crate) fn sweep_before(&self, space: GroupId) {
-        self.send(Request::SweepBefore(space));
+        self.send(CollectRequest::SweepBefore(space));
     }
 
     /// Many of the database's keys from `first` to `last` are deleted.
     pub(crate) fn clear_deleted_keys(&self, first: Vec<u8>, last: Vec<u8>) {
-        self.send(Request::ClearDeletedKeys { first, last });
+        self.send(CollectRequest::ClearDeletedKeys { first, last });
     }
 
-    fn send(&self, request: Request) {
+    fn send(&self, request: CollectRequest) {
         // If the thread has panicked, that has been printed.
         let _ = self.requests.as_ref().map(|requests| requests.send(request));
     }

@@ -25,7 +25,7 @@ use super::layout::{BEFORE_SESSIONS, DATA, PREFIX, SESSION, VALUE};
 use super::layout::{applied_entry, data_key, group_key, session_key, tagged_key};
 use super::open::KvOptions;
 use super::tables::{TableError, Tables};
-use super::tuning::{Index, file_options};
+use super::tuning::{IndexLayout, file_options};
 use crate::buffer::Buffer;
 
 /// Rate of a flush that is not urgent, in bytes of keys and values a second.
@@ -41,7 +41,7 @@ pub(super) const LEAST_WITH_TAIL: usize = 4 << 20;
 /// A tail has all keys of its buffer but one in so many. It puts the others and the sessions into two files instead of
 /// one, and so makes their compactions more frequent.
 const ALL_BUT_ONE_IN: usize = 16;
-/// Most bytes of the memory of a buffer whose file has a [whole](Index::Whole) index and filter. These then have less than
+/// Most bytes of the memory of a buffer whose file has a [whole](IndexLayout::Whole) index and filter. These then have less than
 /// half a MiB each, if keys differ within their first 30 bytes. So they fit into the default cache if the file is put below level 0.
 const MOST_WITH_WHOLE_INDEX: usize = 48 << 20;
 /// Free bytes from which large values go into a tail: twice the most that a node reserves for compactions.
@@ -90,8 +90,8 @@ pub(super) fn files_of(db: &DB, options: &KvOptions, full: &Full, is_urgent: &At
     let Full { space, buffer, applied } = full;
     let tail = tail_of(db, full);
     let is_whole = tail.is_none() && buffer.bytes() <= MOST_WITH_WHOLE_INDEX;
-    let for_values = file_options(options, Index::Unfiltered)?;
-    let options = file_options(options, if is_whole { Index::Whole } else { Index::Partitioned })?;
+    let for_values = file_options(options, IndexLayout::Unfiltered)?;
+    let options = file_options(options, if is_whole { IndexLayout::Whole } else { IndexLayout::Partitioned })?;
     let mut tables = Tables::create(&options, db.path(), u64::MAX)?;
     let mut limiter = RateLimiter { is_urgent, since: Instant::now(), bytes: 0 };
     let mut write = |tables: &mut Tables<'_>, key: &[u8], value: Option<&[u8]>| {

@@ -93,7 +93,7 @@ fn separate_large_values(db: &mut Options, cache: &Cache) {
 
 /// How a file holds its index and its filter. The database reads files of each kind.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Index {
+pub(crate) enum IndexLayout {
     /// One block each, which is the quickest to search. For most [ingested](super::ingestion) buffers: in level 0 they are
     /// kept in memory.
     Whole,
@@ -104,16 +104,16 @@ pub(crate) enum Index {
     Unfiltered,
 }
 
-fn table_options(cache: &Cache, index: Index) -> BlockBasedOptions {
+fn table_options(cache: &Cache, index: IndexLayout) -> BlockBasedOptions {
     let mut blocks = BlockBasedOptions::default();
     blocks.set_block_cache(cache);
-    if index != Index::Unfiltered {
+    if index != IndexLayout::Unfiltered {
         // Compare-and-swap and get of absent keys need not touch the files.
         blocks.set_bloom_filter(10.0, false);
     }
     blocks.set_cache_index_and_filter_blocks(true);
     blocks.set_pin_l0_filter_and_index_blocks_in_cache(true);
-    if index != Index::Whole {
+    if index != IndexLayout::Whole {
         blocks.set_index_type(BlockBasedIndexType::TwoLevelIndexSearch);
         blocks.set_partition_filters(true);
         // Or memory would grow with the state, whatever the size of the cache.
@@ -123,11 +123,11 @@ fn table_options(cache: &Cache, index: Index) -> BlockBasedOptions {
 }
 
 pub(crate) fn database_options(options: &KvOptions) -> Result<Options, rocksdb::Error> {
-    file_options(options, Index::Partitioned)
+    file_options(options, IndexLayout::Partitioned)
 }
 
 /// The options of the database, for files with this kind of `index`.
-pub(crate) fn file_options(options: &KvOptions, index: Index) -> Result<Options, rocksdb::Error> {
+pub(crate) fn file_options(options: &KvOptions, index: IndexLayout) -> Result<Options, rocksdb::Error> {
     let cache = Cache::new_lru_cache(options.block_cache_bytes);
     let mut db = named_options()?;
     db.set_bytes_per_sync(PIECE_BYTES);

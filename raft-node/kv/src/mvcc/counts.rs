@@ -34,7 +34,7 @@ const FIRST_KEY: Bytes = Bytes::from_static(&[0]);
 
 /// The keys from one key on, up to the next block.
 #[derive(Debug)]
-struct Block {
+struct KeyBlock {
     /// `None`: the keys have not been counted yet.
     count: Option<u64>,
     /// After this revision, no key of the block was created or deleted.
@@ -43,9 +43,9 @@ struct Block {
     earlier: VecDeque<(i64, u64)>,
 }
 
-impl Block {
+impl KeyBlock {
     fn new(count: Option<u64>, since: i64) -> Self {
-        Block { count, since, earlier: VecDeque::new() }
+        KeyBlock { count, since, earlier: VecDeque::new() }
     }
 
     fn count_at(&self, revision: i64) -> Option<u64> {
@@ -82,12 +82,12 @@ pub(super) struct Tally {
 #[derive(Debug)]
 pub(super) struct Counts {
     /// By their first keys. Together they cover all keys.
-    blocks: BTreeMap<Bytes, Block>,
+    blocks: BTreeMap<Bytes, KeyBlock>,
     /// The memory of `blocks`.
     bytes: usize,
     /// The keys of a new block.
     block_keys: u64,
-    /// No block before this key is [due](Block::is_due). `None`: no block at all is.
+    /// No block before this key is [due](KeyBlock::is_due). `None`: no block at all is.
     due_from: Option<Bytes>,
 }
 
@@ -96,7 +96,7 @@ impl Counts {
     pub(super) fn new(revision: i64) -> Self {
         let mut counts =
             Counts { blocks: BTreeMap::new(), bytes: 0, block_keys: BLOCK_KEYS, due_from: Some(FIRST_KEY) };
-        counts.insert(FIRST_KEY, Block::new(None, revision));
+        counts.insert(FIRST_KEY, KeyBlock::new(None, revision));
         counts
     }
 
@@ -118,7 +118,7 @@ impl Counts {
         }
     }
 
-    fn insert(&mut self, start: Bytes, block: Block) {
+    fn insert(&mut self, start: Bytes, block: KeyBlock) {
         let bytes = BLOCK_BYTES + start.len();
         if self.blocks.insert(start, block).is_none() {
             self.bytes += bytes;
@@ -179,7 +179,7 @@ impl Counts {
         None
     }
 
-    /// The first key of the first block that is [due](Block::is_due).
+    /// The first key of the first block that is [due](KeyBlock::is_due).
     fn first_due(&mut self) -> Option<Bytes> {
         let mut blocks = self.blocks.range(self.due_from.take()?..);
         self.due_from = blocks.find(|(_, block)| block.is_due(self.block_keys)).map(|(start, _)| start.clone());
@@ -188,13 +188,13 @@ impl Counts {
 
     /// Replaces the block at `start` by the blocks that were `counted` in it, and by one for the `rest` of its keys.
     fn divide(&mut self, start: &Bytes, counted: Vec<(Bytes, u64)>, rest: Option<Bytes>) {
-        let Some(&Block { count, since, .. }) = self.blocks.get(start) else { return };
+        let Some(&KeyBlock { count, since, .. }) = self.blocks.get(start) else { return };
         if let Some(rest) = rest {
             let passed = counted.iter().map(|(_, count)| count).sum();
-            self.insert(rest, Block::new(count.and_then(|count| count.checked_sub(passed)), since));
+            self.insert(rest, KeyBlock::new(count.and_then(|count| count.checked_sub(passed)), since));
         }
         for (start, count) in counted {
-            self.insert(start, Block::new(Some(count), since));
+            self.insert(start, KeyBlock::new(Some(count), since));
         }
         if self.bytes > MAX_BYTES {
             self.merge_neighbours();
@@ -213,7 +213,7 @@ impl Counts {
                 && let Some((before, count)) = last.count.zip(block.count)
                 && before + count <= self.block_keys
             {
-                *last = Block::new(Some(before + count), last.since.max(block.since));
+                *last = KeyBlock::new(Some(before + count), last.since.max(block.since));
             } else {
                 self.insert(start, block);
             }

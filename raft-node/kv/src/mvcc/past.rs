@@ -7,7 +7,7 @@ use bytes::Bytes;
 use super::layout::{Undo, by_key};
 use super::scan::{SLICE_BYTES, SLICE_KEYS, SLICE_RECORDS, Scanner};
 use super::work::Work;
-use crate::backend::{Place, Reach, Replaced, Source, Tag};
+use crate::backend::{Reach, Replaced, Source, Tag, ValueLocation};
 use crate::base::error::KvError;
 use crate::commands::{ChangeId, Field, KEY_WORK, Range, SEARCH_WORK};
 
@@ -40,7 +40,7 @@ impl Past {
 }
 
 /// A key that has changed since a revision.
-struct Changed {
+struct ChangedKey {
     key: Vec<u8>,
     /// Its first change after the revision.
     first_after: ChangeId,
@@ -95,7 +95,7 @@ impl<S: Source> Scanner<'_, S> {
         let wants_values = range.needs_values() && (keeps_all || range.sort_by == Field::Value);
         let mut records = Vec::with_capacity(changed.len());
         let mut bytes = 0;
-        for Changed { key, first_after, last_before } in changed {
+        for ChangedKey { key, first_after, last_before } in changed {
             if bytes >= SLICE_BYTES {
                 end = Some(key);
                 break;
@@ -105,7 +105,8 @@ impl<S: Source> Scanner<'_, S> {
                 Some(change) => self.source.record_put_by(change)?,
                 None => None,
             };
-            let cached = whole.as_deref().map(|stored| self.source.record(stored)).transpose()?.and_then(Place::of);
+            let cached =
+                whole.as_deref().map(|stored| self.source.record(stored)).transpose()?.and_then(ValueLocation::of);
             bytes += cached.map_or(0, |place| place.length as usize);
             let record = if whole.is_some() { whole } else { self.replaced_by(first_after)? };
             bytes += record.as_ref().map_or(0, Vec::len);
@@ -116,7 +117,7 @@ impl<S: Source> Scanner<'_, S> {
     }
 
     /// Walks the index. Also returns the key before which the walk has ended, unless that is the end of the range.
-    fn changed(&self, range: &Range, work: &mut Work) -> Result<(Vec<Changed>, Option<Vec<u8>>), KvError> {
+    fn changed(&self, range: &Range, work: &mut Work) -> Result<(Vec<ChangedKey>, Option<Vec<u8>>), KvError> {
         let (start, end) = (by_key::before(&range.keys.start), range.keys.bound().map(by_key::before));
         let page = if range.is_page() && !range.has_filter() { range.most_items() } else { usize::MAX };
         let most_keys = page.saturating_add(1).clamp(FEWEST_KEYS, SLICE_KEYS);
@@ -143,7 +144,7 @@ impl<S: Source> Scanner<'_, S> {
             steps += 1;
             if !seen.has_changed && change.revision > range.revision {
                 seen.has_changed = true;
-                changed.push(Changed { key: key_of(name)?, first_after: change, last_before: seen.last });
+                changed.push(ChangedKey { key: key_of(name)?, first_after: change, last_before: seen.last });
                 return Ok(Continue(()));
             }
             seen.skipped += 1;

@@ -3,7 +3,7 @@
 
 use bytes::Bytes;
 
-use super::scan::{Found, Scanner, most_values, places_of, work_of};
+use super::scan::{RangeHead, Scanner, most_values, places_of, work_of};
 use super::work::Work;
 use super::{Mvcc, Stop};
 use crate::backend::{Backend, Reach, Record};
@@ -55,7 +55,7 @@ impl Mvcc {
     /// values and must not be used.
     pub(super) fn slice(&self, backend: &Backend, range: &Range, work: &mut Work) -> Result<Slice, KvError> {
         let scanner = self.scanner(backend);
-        let Found { mut items, count, next } = scanner.scan(range, &mut None, work)?;
+        let RangeHead { mut items, count, next } = scanner.scan(range, &mut None, work)?;
         if items.len() > most_values(range) && range.needs_values() {
             let mut order: Vec<_> = (0..items.len()).collect();
             order.sort_by(|a, b| range.compare(&items[*a].key_value, &items[*b].key_value));

@@ -6,7 +6,7 @@ use bytes::Bytes;
 
 use super::past::Past;
 use super::work::Work;
-use crate::backend::{Place, Record, Source};
+use crate::backend::{Record, Source, ValueLocation};
 use crate::base::error::KvError;
 use crate::commands::{Field, KEY_WORK, KeyValue, Range, SEARCH_WORK};
 
@@ -29,12 +29,12 @@ pub(super) struct Scanner<'a, S> {
 pub(super) struct Item {
     pub(super) key_value: KeyValue,
     /// Where its value is, if that is needed and has not been read yet.
-    pub(super) place: Option<Place>,
+    pub(super) place: Option<ValueLocation>,
 }
 
 /// The beginning of a range.
 #[derive(Default)]
-pub(super) struct Found {
+pub(super) struct RangeHead {
     /// The keys that pass the filter.
     pub(super) items: Vec<Item>,
     /// The keys in the slice, whatever the filter.
@@ -46,7 +46,7 @@ pub(super) struct Found {
 /// A slice that is being filled.
 struct Filling<'a> {
     range: &'a Range,
-    found: Found,
+    found: RangeHead,
     /// Of the records that were passed.
     bytes: usize,
     /// The items that have a place, the bytes of all their values, and those of the longest.
@@ -64,7 +64,7 @@ pub(super) fn most_values(range: &Range) -> usize {
 
 impl<'a> Filling<'a> {
     fn new(range: &'a Range, work_left: u64) -> Self {
-        Filling { range, found: Found::default(), bytes: 0, separate: 0, separate_bytes: 0, longest: 0, work_left }
+        Filling { range, found: RangeHead::default(), bytes: 0, separate: 0, separate_bytes: 0, longest: 0, work_left }
     }
 
     fn add(&mut self, key: &[u8], record: Record<'_>) {
@@ -75,7 +75,7 @@ impl<'a> Filling<'a> {
         }
         let needs_value = self.range.needs_values();
         let value = if needs_value { Bytes::copy_from_slice(record.inline_value()) } else { Bytes::new() };
-        let place = Place::of(record).filter(|_| needs_value);
+        let place = ValueLocation::of(record).filter(|_| needs_value);
         if place.is_some() {
             self.separate += 1;
             self.separate_bytes += record.value_len();
@@ -90,7 +90,7 @@ impl<'a> Filling<'a> {
     }
 
     fn is_full(&self) -> bool {
-        let Found { items, count, .. } = &self.found;
+        let RangeHead { items, count, .. } = &self.found;
         // One key beyond the limit shows that there are more.
         let is_enough = self.range.is_page() && items.len() as u64 > self.range.limit;
         let values = self.separate.min(most_values(self.range));
@@ -104,11 +104,11 @@ impl<'a> Filling<'a> {
 }
 
 /// The work of reading the values at these places.
-pub(super) fn work_of(places: &[Place]) -> u64 {
+pub(super) fn work_of(places: &[ValueLocation]) -> u64 {
     places.iter().map(|place| SEARCH_WORK + u64::from(place.length)).sum()
 }
 
-pub(super) fn places_of(items: &[Item]) -> Vec<Place> {
+pub(super) fn places_of(items: &[Item]) -> Vec<ValueLocation> {
     items.iter().filter_map(|item| item.place).collect()
 }
 
@@ -120,7 +120,7 @@ impl<S: Source> Scanner<'_, S> {
 
     /// Finds the beginning of a range whose revision has been checked. `past` keeps what a slice has found out about
     /// the keys of the next slice; it is `None` at first.
-    pub(super) fn scan(&self, range: &Range, past: &mut Option<Past>, work: &mut Work) -> Result<Found, KvError> {
+    pub(super) fn scan(&self, range: &Range, past: &mut Option<Past>, work: &mut Work) -> Result<RangeHead, KvError> {
         let (keys, revision) = (&range.keys, self.revision_of(range));
         let mut slice = Filling::new(range, work.left().unwrap_or(0));
         let visit = |key: &[u8], stored: &[u8]| {
@@ -154,7 +154,7 @@ impl<S: Source> Scanner<'_, S> {
             work.walk(self.source, (&keys.start, keys.bound()), visit)?
         };
         work.add(slice.work());
-        Ok(Found { next, ..slice.found })
+        Ok(RangeHead { next, ..slice.found })
     }
 
     /// Gives these items their values, which are read together.

@@ -41,7 +41,7 @@ impl KvService {
     }
 
     /// Has the leader carry out a command for users and roles. Returns when this node has applied it.
-    pub async fn write_auth<R: Request<Message = auth::Command>>(
+    pub async fn write_auth<R: Request<Message = auth::AuthCommand>>(
         &self,
         caller: Option<&Caller>,
         command: R,

@@ -10,7 +10,7 @@ use tokio::sync::watch;
 use super::KvService;
 use crate::commands::Progress;
 
-pub struct Changes {
+pub struct ServiceChanges {
     progress: watch::Receiver<Progress>,
     state: watch::Receiver<RaftState>,
     addresses: watch::Receiver<BTreeMap<NodeId, String>>,
@@ -18,12 +18,16 @@ pub struct Changes {
 
 impl KvService {
     /// Call this before the first check, so that no change is missed.
-    pub fn changes(&self) -> Changes {
-        Changes { progress: self.store().progress(), state: self.raft().watch(), addresses: self.raft().addresses() }
+    pub fn changes(&self) -> ServiceChanges {
+        ServiceChanges {
+            progress: self.store().progress(),
+            state: self.raft().watch(),
+            addresses: self.raft().addresses(),
+        }
     }
 }
 
-impl Changes {
+impl ServiceChanges {
     /// Waits until the store has applied an entry with history, or the leader or the members have changed, since the
     /// last call returned. It waits for `pause` at least, so that a busy store does not wake the task for each batch.
     pub async fn next(&mut self, pause: Duration) {

@@ -15,7 +15,7 @@ pub fn first(name: &[u8]) -> Range {
     Range { sort_by: Field::CreateRevision, limit: 1, ..Range::of(keys(name)) }
 }
 
-/// Joins a queue, or keeps the place that the lease has there. The reply's second operation finds the [`Place`].
+/// Joins a queue, or keeps the place that the lease has there. The reply's second operation finds the [`WaiterKey`].
 pub fn join(name: &[u8], lease: i64, value: Bytes) -> Txn {
     let key = Bytes::from([name, format!("/{lease:x}").as_bytes()].concat());
     let (put, read) = (Put { lease, ..Put::new(key.clone(), value) }, Range::of(KeyRange::one(key)));
@@ -24,7 +24,7 @@ pub fn join(name: &[u8], lease: i64, value: Bytes) -> Txn {
 
 /// A waiter's key, as it was put.
 #[derive(Clone, Debug)]
-pub struct Place(pub KeyValue);
+pub struct WaiterKey(pub KeyValue);
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Turn {
@@ -35,9 +35,9 @@ pub enum Turn {
     Lost,
 }
 
-impl Place {
-    pub fn of(joined: &TxnReply) -> Option<Place> {
-        joined.found(1).cloned().map(Place)
+impl WaiterKey {
+    pub fn of(joined: &TxnReply) -> Option<WaiterKey> {
+        joined.found(1).cloned().map(WaiterKey)
     }
 
     /// The read for [`turn`](Self::turn). It looks at the own key, too: a waiter whose lease has ended holds nothing.

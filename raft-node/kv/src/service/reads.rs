@@ -8,7 +8,7 @@ use tokio::time::timeout_at;
 
 use super::{Done, Error, KvService};
 use crate::auth::Caller;
-use crate::base::readers::{Allow, Halt, LongRead, Sink, Size, Turn, Weight};
+use crate::base::readers::{Allow, Halt, LongRead, ReadPermit, Sink, Size, Weight};
 use crate::commands::{Failure, KeyRange, KeyValue, Op, OpReply, Query, Range, RangeReply, Txn, TxnReply, request};
 
 /// Counts the memory of a read.
@@ -26,14 +26,14 @@ pub trait Memory: Send + 'static {
 }
 
 /// A range that is to be read.
-pub struct List<M> {
+pub struct ListRequest<M> {
     pub range: Range,
     /// Whether the count must be that of the whole range, also if the limit leaves out keys.
     pub wants_count: bool,
     pub memory: M,
 }
 
-/// What has come of a [`List`].
+/// What has come of a [`ListRequest`].
 pub struct Listed<S, M> {
     pub sink: S,
     pub memory: M,
@@ -54,9 +54,9 @@ pub struct Hashed {
 
 /// The checksum of the keys that it has been given.
 #[derive(Default)]
-struct Checksum(u32);
+struct KeyHasher(u32);
 
-impl Sink for Checksum {
+impl Sink for KeyHasher {
     fn push(&mut self, item: KeyValue, value: &[u8]) {
         self.0 = item.checksum_with(value, self.0);
     }
@@ -85,10 +85,10 @@ impl KvService {
     pub async fn list<S: Sink + Default + Send + 'static, M: Memory>(
         &self,
         caller: Option<&Caller>,
-        list: List<M>,
+        list: ListRequest<M>,
         consistency: Consistency,
     ) -> Result<Done<Listed<S, M>>, M::Error> {
-        let List { range, wants_count, mut memory } = list;
+        let ListRequest { range, wants_count, mut memory } = list;
         let wanted = range.revision.max(0);
         let txn = Txn::of(Op::Range(Range { revision: wanted, ..range }));
         let done = match self.read_short(caller, &txn, consistency).await? {
@@ -119,7 +119,7 @@ impl KvService {
         self.read(None, request::State, Consistency::Linearizable).await?;
         let txn = Txn::of(Op::Range(Range { revision: wanted.max(0), ..Range::of(KeyRange::ALL) }));
         let read: Read<_> = |read, allow| {
-            let (_, Checksum(hash)) = read_range::<Checksum>(read, allow)?;
+            let (_, KeyHasher(hash)) = read_range::<KeyHasher>(read, allow)?;
             Ok((hash, read.compacted()))
         };
         let (done, _) = self.read_long(caller, txn, false, memory, read).await?;
@@ -183,7 +183,7 @@ impl KvService {
 fn read_in_turn<T, M: Memory>(
     view: Box<dyn LongRead>,
     read: Read<T>,
-    turn: &mut Turn,
+    turn: &mut ReadPermit,
     memory: &mut M,
     is_cancelled: impl Fn() -> bool,
 ) -> Result<Option<T>, M::Error> {
@@ -299,7 +299,7 @@ mod tests {
         let mut turn = Readers::default().turn(Weight::Light).await;
         for (limit, refusal) in [(500, None), (499, Some(Error::Busy))] {
             let view = Box::new(Growing(Cell::new(0)));
-            let outcome = read_in_turn(view, read_range::<Checksum>, &mut turn, &mut Limited(limit), || false);
+            let outcome = read_in_turn(view, read_range::<KeyHasher>, &mut turn, &mut Limited(limit), || false);
             assert_eq!(outcome.err(), refusal);
         }
     }

@@ -75,7 +75,7 @@ struct Sample {
 }
 
 #[derive(Debug, Default)]
-struct State {
+struct SpaceState {
     /// The oldest first.
     samples: VecDeque<Sample>,
     limit: Option<Limit>,
@@ -93,7 +93,7 @@ struct State {
 
 #[derive(Debug)]
 pub(super) struct Space {
-    state: Mutex<State>,
+    state: Mutex<SpaceState>,
     progress: watch::Receiver<Progress>,
 }
 
@@ -195,14 +195,14 @@ impl Space {
         Ok(self.take(&mut state, cost))
     }
 
-    fn take(self: &Arc<Self>, state: &mut State, cost: Cost) -> Reservation {
+    fn take(self: &Arc<Self>, state: &mut SpaceState, cost: Cost) -> Reservation {
         state.reserved += bytes_of(cost);
         state.leased += cost.leased;
         Reservation { space: self.clone(), cost }
     }
 }
 
-impl State {
+impl SpaceState {
     /// A minority without space holds nobody up for long. But one that is only slower at freeing space must not overflow,
     /// so deletes wait for it as long as much was deleted lately.
     fn ceiling_for_deletes(&self, ceiling: u64) -> u64 {

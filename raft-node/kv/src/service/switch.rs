@@ -15,18 +15,18 @@ const KEYS_CHECKED_EVERY: Duration = Duration::from_secs(2);
 
 /// An entry of the switch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Step {
+enum SwitchStep {
     Upgrade,
     Enable,
 }
 
 /// What a store lacks next. History `is_wanted` by this node's settings; a user's request for it is in `progress`.
-fn next_step(progress: &Progress, is_wanted: bool) -> Option<Step> {
+fn next_step(progress: &Progress, is_wanted: bool) -> Option<SwitchStep> {
     let needs_history = is_wanted || progress.phase != Phase::Off;
     match progress.upgrade {
-        Phase::Off if needs_history => Some(Step::Upgrade),
-        Phase::Prepared => Some(Step::Upgrade),
-        Phase::On if needs_history && progress.phase != Phase::On => Some(Step::Enable),
+        Phase::Off if needs_history => Some(SwitchStep::Upgrade),
+        Phase::Prepared => Some(SwitchStep::Upgrade),
+        Phase::On if needs_history && progress.phase != Phase::On => Some(SwitchStep::Enable),
         Phase::Off | Phase::On => None,
     }
 }
@@ -60,11 +60,11 @@ async fn advance(duties: &Duties, service: &KvService) -> Result<(), Setback> {
         // A new leader may not have applied all of its log yet.
         service.state().await?;
     }
-    if lacking() == Some(Step::Upgrade) {
+    if lacking() == Some(SwitchStep::Upgrade) {
         propose(service, &Command::Upgrade { cluster_id: new_cluster_id() }).await?;
         tracing::info!("the store has switched to its newest format");
     }
-    if lacking() == Some(Step::Enable) {
+    if lacking() == Some(SwitchStep::Enable) {
         let is_new = !duties.takes_native_clients || service.progress().is_untouched;
         propose(service, &Command::Enable { is_new }).await?;
         tracing::info!("history is on");
@@ -88,14 +88,14 @@ mod tests {
         // History, the format, whether the settings want history, and the step.
         let cases = [
             (Off, Off, false, None),
-            (Off, Off, true, Some(Step::Upgrade)),
-            (Prepared, Off, false, Some(Step::Upgrade)),
-            (On, Off, false, Some(Step::Upgrade)),
-            (On, Prepared, false, Some(Step::Upgrade)),
-            (Off, Prepared, false, Some(Step::Upgrade)),
+            (Off, Off, true, Some(SwitchStep::Upgrade)),
+            (Prepared, Off, false, Some(SwitchStep::Upgrade)),
+            (On, Off, false, Some(SwitchStep::Upgrade)),
+            (On, Prepared, false, Some(SwitchStep::Upgrade)),
+            (Off, Prepared, false, Some(SwitchStep::Upgrade)),
             (Off, On, false, None),
-            (Off, On, true, Some(Step::Enable)),
-            (Prepared, On, false, Some(Step::Enable)),
+            (Off, On, true, Some(SwitchStep::Enable)),
+            (Prepared, On, false, Some(SwitchStep::Enable)),
             (On, On, true, None),
         ];
         for (phase, upgrade, is_wanted, step) in cases {

@@ -9,11 +9,11 @@ use raft_core::{EntryRef, Term};
 use crate::{Command, Refusal, Reply};
 
 /// Revision and value of a key, as a store tells them; `None` if it is absent. Clients write numbers, each only once.
-pub(super) type Found = Option<(u64, u64)>;
+pub(super) type ObservedValue = Option<(u64, u64)>;
 
 /// What happened in a run.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) struct Counts {
+pub(super) struct RunCounts {
     /// Operations of clients that came to an end, and those that stayed in doubt.
     pub(super) done: u64,
     pub(super) in_doubt: u64,
@@ -32,9 +32,9 @@ pub(super) struct Counts {
     pub(super) swept: u64,
 }
 
-impl Counts {
+impl RunCounts {
     fn parts(&mut self) -> [&mut u64; 10] {
-        let Counts {
+        let RunCounts {
             done,
             in_doubt,
             repeated,
@@ -55,8 +55,8 @@ impl Counts {
     }
 }
 
-impl std::ops::AddAssign for Counts {
-    fn add_assign(&mut self, mut other: Counts) {
+impl std::ops::AddAssign for RunCounts {
+    fn add_assign(&mut self, mut other: RunCounts) {
         self.parts().into_iter().zip(other.parts()).for_each(|(sum, more)| *sum += *more);
     }
 }
@@ -81,7 +81,7 @@ pub(super) struct Judge {
     effects: BTreeMap<(u64, u64), u64>,
     /// The number that was written with each revision.
     numbers: BTreeMap<u64, u64>,
-    pub(super) counts: Counts,
+    pub(super) counts: RunCounts,
 }
 
 impl Judge {
@@ -92,7 +92,7 @@ impl Judge {
         server: usize,
         entry: &EntryRef<'_>,
         reply: Option<Reply>,
-        key: [Found; 2],
+        key: [ObservedValue; 2],
         snapshot: u64,
     ) -> Result<(), Failure> {
         let (index, took_effect) = (entry.index.0, key[0] != key[1]);

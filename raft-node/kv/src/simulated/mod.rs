@@ -13,7 +13,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use client::{Client, Histories};
-use judge::Counts;
+use judge::RunCounts;
 use raft_core::sim::cluster::{Cluster, Options};
 use raft_core::sim::linearizability::{Verdict, check};
 use raft_core::sim::schedule::Dice;
@@ -61,7 +61,7 @@ fn all_well(cluster: &mut Cluster) {
 }
 
 /// One run: trouble for some seconds, then peace; then every client must have its answers, and every store the same state.
-async fn script(sim: Sim, stores: Stores, seed: u64) -> Result<Counts, Failure> {
+async fn script(sim: Sim, stores: Stores, seed: u64) -> Result<RunCounts, Failure> {
     let (stop, history) = (Rc::new(Cell::new(false)), Histories::default());
     let clients = (1..=CLIENTS).map(|i| {
         let parts = (sim.clone(), stores.clone());
@@ -130,7 +130,7 @@ fn explain(histories: &BTreeMap<u64, Vec<raft_core::sim::linearizability::Operat
     Ok(())
 }
 
-fn run(seed: u64) -> Result<Counts, Failure> {
+fn run(seed: u64) -> Result<RunCounts, Failure> {
     let config = Config {
         election_timeout: Duration::from_millis(200),
         heartbeat_interval: Duration::from_millis(40),

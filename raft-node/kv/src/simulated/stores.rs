@@ -12,7 +12,7 @@ use raft_core::{EntryKind, EntryRef, LogId, LogIndex, Membership, NodeId, Segmen
 use raft_node_api::{Replies, StateMachine};
 use tempfile::TempDir;
 
-use super::judge::{Counts, Found, Judge};
+use super::judge::{Judge, ObservedValue, RunCounts};
 use crate::{Answer, Command, KvError, KvIdentity, KvOptions, KvStore, Query, Reply, commands};
 
 /// The stores of all servers. Cheap to clone.
@@ -53,11 +53,11 @@ impl Stores {
         self.0.borrow().judge.number(revision)
     }
 
-    pub(super) fn count(&self, count: impl FnOnce(&mut Counts)) {
+    pub(super) fn count(&self, count: impl FnOnce(&mut RunCounts)) {
         count(&mut self.0.borrow_mut().judge.counts);
     }
 
-    pub(super) fn counts(&self) -> Counts {
+    pub(super) fn counts(&self) -> RunCounts {
         self.0.borrow().judge.counts
     }
 
@@ -103,7 +103,7 @@ impl Machine {
         self.dir
     }
 
-    fn get(&mut self, key: &[u8]) -> Found {
+    fn get(&mut self, key: &[u8]) -> ObservedValue {
         let mut answer = BytesMut::new();
         self.store.query(&Query::Get { key }.encode(), &mut answer).expect("a read");
         match Answer::decode(&answer) {

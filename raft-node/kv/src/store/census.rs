@@ -12,7 +12,7 @@ use crate::base::error::KvError;
 const STEP_KEYS: u64 = 1024;
 const STEP_BYTES: usize = 256 << 10;
 
-pub(crate) struct Step {
+pub(crate) struct CensusStep {
     pub(crate) keys: u64,
     /// Where the next step begins, if there are more keys.
     pub(crate) next: Option<Bytes>,
@@ -21,7 +21,7 @@ pub(crate) struct Step {
 
 impl KvStore {
     /// Counts some keys from `start` on.
-    pub(crate) fn count_from(&mut self, start: &[u8]) -> Result<Step, KvError> {
+    pub(crate) fn count_from(&mut self, start: &[u8]) -> Result<CensusStep, KvError> {
         let began = Instant::now();
         let mut keys = 0;
         let mut bytes = 0;
@@ -33,7 +33,7 @@ impl KvStore {
             bytes += key.len() + stored.len();
             Ok(Continue(()))
         })?;
-        Ok(Step { keys, next, took: began.elapsed() })
+        Ok(CensusStep { keys, next, took: began.elapsed() })
     }
 }
 

@@ -28,7 +28,7 @@ pub struct Exported {
     pub auth: Auth,
 }
 
-/// A value that is still to come, among the [`Values`].
+/// A value that is still to come, among the [`ValueReader`].
 #[derive(Clone, Copy, Debug)]
 pub struct Separate {
     pub id: ChangeId,
@@ -39,12 +39,12 @@ pub struct Separate {
 pub fn export(
     data: &mut dyn Read,
     mut put: impl FnMut(KeyValue, Option<Separate>) -> io::Result<()>,
-) -> io::Result<(Exported, Values<'_>)> {
-    let mut items = Items { data, tag: None, key: Vec::new(), value: Vec::new(), count: 0 };
+) -> io::Result<(Exported, ValueReader<'_>)> {
+    let mut items = ItemReader { data, tag: None, key: Vec::new(), value: Vec::new(), count: 0 };
     let mut found = Exported::default();
     let mut last_changed = 0;
     while let Some(tag) = items.advance()?.filter(|tag| *tag != VALUE) {
-        let Items { key, value, .. } = &items;
+        let ItemReader { key, value, .. } = &items;
         match (tag, &key[..]) {
             (DATA, _) => {
                 let record = Record::decode(value).ok_or_else(damaged)?;
@@ -72,13 +72,13 @@ pub fn export(
     if last_changed != found.revision {
         found.deleted.clear();
     }
-    Ok((found, Values(items)))
+    Ok((found, ValueReader(items)))
 }
 
 /// The rest of a snapshot: its separate values, including those that only history needs.
-pub struct Values<'a>(Items<'a>);
+pub struct ValueReader<'a>(ItemReader<'a>);
 
-impl Values<'_> {
+impl ValueReader<'_> {
     /// Returns the `key` with the value that this change has put. The ids must ascend from call to call.
     pub fn get(&mut self, id: ChangeId, key: &[u8]) -> io::Result<KeyValue> {
         let (items, id) = (&mut self.0, id.encode());
@@ -102,7 +102,7 @@ impl Values<'_> {
 }
 
 /// A snapshot, and the item that was read last.
-struct Items<'a> {
+struct ItemReader<'a> {
     data: &'a mut dyn Read,
     /// `None` at the end.
     tag: Option<u8>,
@@ -111,7 +111,7 @@ struct Items<'a> {
     count: u64,
 }
 
-impl Items<'_> {
+impl ItemReader<'_> {
     fn advance(&mut self) -> io::Result<Option<u8>> {
         self.tag = read_item(self.data, &mut self.key, &mut self.value)?;
         self.count += u64::from(self.tag.is_some());

@@ -1,7 +1,7 @@
 //! Writes the state of a store in format 4 from etcd's records, which come in the order of their revisions.
 //!
 //! A state has its keys in their own order, and then their values in that of the revisions. So the records are read twice:
-//! into an [`Index`], and for their [`Values`].
+//! into an [`Index`], and for their [`ValueWriter`].
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, Write};
@@ -20,7 +20,7 @@ pub const MAX_REVISION: i64 = TOO_HIGH - 1;
 
 /// All of a key but its value.
 #[derive(Clone, Copy, Debug)]
-struct Key {
+struct KeyMetadata {
     mod_revision: i64,
     create_revision: i64,
     version: i64,
@@ -30,9 +30,9 @@ struct Key {
     length: u32,
 }
 
-impl Key {
+impl KeyMetadata {
     fn record(self, value: Value<'_>) -> Record<'_> {
-        let Key { mod_revision, create_revision, version, lease, .. } = self;
+        let KeyMetadata { mod_revision, create_revision, version, lease, .. } = self;
         Record { mod_revision, create_revision, version, lease, value }
     }
 }
@@ -40,7 +40,7 @@ impl Key {
 /// The keys that exist after the changes so far.
 #[derive(Debug, Default)]
 pub struct Index {
-    keys: BTreeMap<Box<[u8]>, Key>,
+    keys: BTreeMap<Box<[u8]>, KeyMetadata>,
     /// The keys that the last revision has changed, each with its last change there.
     last_changes: BTreeMap<Box<[u8]>, ChangeId>,
     last_revision: i64,
@@ -66,7 +66,8 @@ impl Index {
         match put {
             Some(&KeyValue { create_revision, version, lease, ref value, .. }) => {
                 let (mod_revision, number, length) = (id.revision, id.number, value.len() as u32);
-                self.keys.insert(key.into(), Key { mod_revision, create_revision, version, lease, number, length });
+                self.keys
+                    .insert(key.into(), KeyMetadata { mod_revision, create_revision, version, lease, number, length });
             }
             None => _ = self.keys.remove(key),
         }
@@ -94,8 +95,8 @@ impl Index {
 
     /// Writes all but the values. Of history only the changes in `rest.revision` are kept, since a watch may begin there.
     /// A key whose lease does not exist stays without one, as in etcd.
-    pub fn write<'a>(mut self, rest: &Rest, out: &'a mut dyn Write) -> io::Result<Values<'a>> {
-        let mut out = Items { out, count: 0, bytes: Vec::new() };
+    pub fn write<'a>(mut self, rest: &Rest, out: &'a mut dyn Write) -> io::Result<ValueWriter<'a>> {
+        let mut out = ItemWriter { out, count: 0, bytes: Vec::new() };
         for (name, key) in &mut self.keys {
             if !rest.leases.contains_key(&key.lease) {
                 key.lease = 0;
@@ -119,7 +120,7 @@ impl Index {
         for (key, id) in &self.last_changes {
             out.item(BY_KEY, &by_key::at(key, id.revision), &id.number.to_be_bytes())?;
         }
-        Ok(Values { missing: self.keys.len(), keys: self.keys, out })
+        Ok(ValueWriter { missing: self.keys.len(), keys: self.keys, out })
     }
 }
 
@@ -141,16 +142,16 @@ impl Rest {
 }
 
 /// Writes the end of a state.
-pub struct Values<'a> {
-    keys: BTreeMap<Box<[u8]>, Key>,
+pub struct ValueWriter<'a> {
+    keys: BTreeMap<Box<[u8]>, KeyMetadata>,
     missing: usize,
-    out: Items<'a>,
+    out: ItemWriter<'a>,
 }
 
-impl Values<'_> {
+impl ValueWriter<'_> {
     /// Takes the puts that the index has seen, in the same order. Those that were replaced are passed over.
     pub fn add(&mut self, id: ChangeId, put: &KeyValue) -> io::Result<()> {
-        let is_present = |key: &&Key| (key.mod_revision, key.number) == (id.revision, id.number);
+        let is_present = |key: &&KeyMetadata| (key.mod_revision, key.number) == (id.revision, id.number);
         let Some(key) = self.keys.get(&put.key[..]).filter(is_present) else { return Ok(()) };
         if key.length as usize == put.value.len() {
             self.missing = self.missing.saturating_sub(1);
@@ -168,13 +169,13 @@ impl Values<'_> {
     }
 }
 
-struct Items<'a> {
+struct ItemWriter<'a> {
     out: &'a mut dyn Write,
     count: u64,
     bytes: Vec<u8>,
 }
 
-impl Items<'_> {
+impl ItemWriter<'_> {
     fn record(&mut self, tag: u8, key: &[u8], record: Record<'_>) -> io::Result<()> {
         let (first, numbers, value) = record.to_parts();
         self.item(tag, key, &[&first.to_be_bytes()[..], &numbers, value].concat())

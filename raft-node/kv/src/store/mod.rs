@@ -30,7 +30,7 @@ use raft_storage::Pace;
 use users::{Users, Verdict};
 
 use crate::auth::Caller;
-use crate::backend::{Backend, Content, Reach, STATE_KEY, Staging, Tag, Validators};
+use crate::backend::{Backend, Reach, STATE_KEY, StagedFiles, Staging, Tag, Validators};
 use crate::base::error::KvError;
 use crate::base::identity::KvIdentity;
 use crate::base::monitor::KvMonitor;
@@ -161,7 +161,7 @@ impl KvStore {
     }
 
     /// Replaces the state by a snapshot that was made into files.
-    fn take_over(&mut self, meta: &SnapshotMeta, content: Content) -> Result<(), KvError> {
+    fn take_over(&mut self, meta: &SnapshotMeta, content: StagedFiles) -> Result<(), KvError> {
         self.backend.restore(meta, content)?;
         self.applied = meta.last;
         self.torn = false;
@@ -457,7 +457,7 @@ impl StateMachine for KvStore {
 
     fn restore_staged(&mut self, meta: &SnapshotMeta, staged: Staged) -> Result<(), RestoreError<KvError>> {
         let foreign = |_| io::Error::new(io::ErrorKind::InvalidInput, "it was staged for another state machine");
-        let content = staged.downcast::<Content>().map_err(foreign)?;
+        let content = staged.downcast::<StagedFiles>().map_err(foreign)?;
         self.take_over(meta, *content).map_err(RestoreError::Machine)
     }
 

@@ -11,14 +11,14 @@ use crate::{Answer, Item, MAX_SCAN_BYTES, MAX_SCAN_ITEMS};
 
 /// What a scan has found so far.
 #[derive(Default)]
-struct Page {
+struct ScanPage {
     /// Key and value of each item.
     bytes: Vec<u8>,
     /// For each item: the length of its key, its revision, and the length of its value.
     items: Vec<(usize, u64, usize)>,
 }
 
-impl Page {
+impl ScanPage {
     fn is_full(&self, limit: usize) -> bool {
         self.items.len() == limit || self.bytes.len() + self.items.len() * size_of::<u64>() >= MAX_SCAN_BYTES
     }
@@ -49,7 +49,7 @@ impl KvStore {
         limit: u32,
         answer: &mut BytesMut,
     ) -> Result<(), KvError> {
-        let (mut page, limit) = (Page::default(), limit.min(MAX_SCAN_ITEMS) as usize);
+        let (mut page, limit) = (ScanPage::default(), limit.min(MAX_SCAN_ITEMS) as usize);
         let more = self.backend.walk_keys((start, end), &[], |key, stored| {
             if page.is_full(limit) {
                 return Ok(Break(()));

@@ -10,7 +10,7 @@ use raft_node_api::Replies;
 use serde::Serialize;
 
 use super::KvStore;
-use crate::auth::{Access, Auth, Caller, Command, Need, Rights};
+use crate::auth::{Auth, AuthCommand, Caller, KeyAccess, Need, Rights};
 use crate::backend::{Backend, Reach, Tag};
 use crate::base::error::KvError;
 use crate::commands::{AuthFailure, End, Failure, KeyRange};
@@ -114,7 +114,7 @@ impl KvStore {
             let verdict = match *need {
                 Need::Lease(..) | Need::AllLeases if reach == Reach::Memory => Verdict::OutOfReach,
                 Need::Lease(access, lease) => leases.check(access, Some(lease))?,
-                Need::AllLeases => leases.check(Access::Read, None)?,
+                Need::AllLeases => leases.check(KeyAccess::Read, None)?,
                 Need::Session(session) => match self.users.owners.get(&session) {
                     Some(owner) if caller.and_then(Caller::name) != Some(owner) => {
                         Verdict::Refused(AuthFailure::Denied.into())
@@ -148,20 +148,22 @@ impl KvStore {
     /// Carries out a command for users and roles, and pushes its reply.
     pub(super) fn apply_auth(&mut self, at: LogId, command: &[u8], replies: &mut Replies) {
         let auth = &self.users.auth;
-        let result = match Command::decode(command) {
+        let result = match AuthCommand::decode(command) {
             None => Err(Failure::Malformed),
             Some(_) if !self.mvcc.is_on() => Err(Failure::Off),
             Some(_) if !self.mvcc.is_upgraded() => Err(AuthFailure::NotUpgraded.into()),
-            Some(Command::Change(change)) => {
+            Some(AuthCommand::Change(change)) => {
                 auth.changed(change, at.index.0).map(|auth| self.set_auth(auth)).map_err(Failure::from)
             }
-            Some(Command::LogIn { .. }) if !auth.is_enabled() => Err(AuthFailure::NotEnabled.into()),
-            Some(Command::LogIn { digest, user, generation, time }) if auth.logged_in(&user, generation).is_some() => {
+            Some(AuthCommand::LogIn { .. }) if !auth.is_enabled() => Err(AuthFailure::NotEnabled.into()),
+            Some(AuthCommand::LogIn { digest, user, generation, time })
+                if auth.logged_in(&user, generation).is_some() =>
+            {
                 self.backend.monitor().tokens().add(digest, user, generation, at.index.0, time);
                 return replies.push_with(|bytes| self.respond(at, Ok(at.index.0), bytes));
             }
             // The password has changed while it was compared.
-            Some(Command::LogIn { .. }) => Err(AuthFailure::WrongPassword.into()),
+            Some(AuthCommand::LogIn { .. }) => Err(AuthFailure::WrongPassword.into()),
         };
         replies.push_with(|bytes| self.respond(at, result, bytes));
     }
@@ -198,7 +200,7 @@ struct LeaseCheck<'a> {
 
 impl LeaseCheck<'_> {
     /// For the keys of one lease, or of all.
-    fn check(&mut self, access: Access, lease: Option<i64>) -> Result<Verdict, KvError> {
+    fn check(&mut self, access: KeyAccess, lease: Option<i64>) -> Result<Verdict, KvError> {
         if self.rights.covers(access, &KeyRange::ALL) {
             return Ok(Verdict::Allowed);
         }

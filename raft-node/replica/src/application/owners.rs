@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 use bytes::{Bytes, BytesMut};
 use parking_lot::Mutex;
 use raft_net::pki;
-use raft_node_api::sessions::{Answer, Envelope, Sessions, Ticket};
+use raft_node_api::sessions::{Envelope, SessionAnswer, Sessions, Ticket};
 use raft_node_api::{Consistency, RequestError};
 use raft_node_runtime::Raft;
 
@@ -74,9 +74,9 @@ impl Owners {
     /// Opens a session at the leader, and claims it. `None` if the session has ended before it was claimed.
     pub(crate) async fn open(&self, raft: &Raft, owner: Owner) -> Result<Option<u64>, RequestError> {
         let opened = raft.propose(Envelope::Open.encode()).await?;
-        let Some(Answer::Opened { session }) = Answer::decode(&opened.reply) else { return Ok(None) };
+        let Some(SessionAnswer::Opened { session }) = SessionAnswer::decode(&opened.reply) else { return Ok(None) };
         let claimed = raft.propose(owner.claim(session)).await?;
-        let Some(Answer::Reply(_)) = Answer::decode(&claimed.reply) else { return Ok(None) };
+        let Some(SessionAnswer::Reply(_)) = SessionAnswer::decode(&claimed.reply) else { return Ok(None) };
         self.cache(session, owner);
         Ok(Some(session))
     }

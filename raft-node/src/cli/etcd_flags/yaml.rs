@@ -20,7 +20,7 @@ pub(crate) fn read(text: &str) -> Result<Given> {
         bail!("it holds a key or a certificate (not shown), but must have etcd's settings in YAML");
     }
     let options = serde_saphyr::options! { duplicate_keys: DuplicateKeyPolicy::LastWins };
-    let file: Option<File> = serde_saphyr::from_str_with_options(text.trim_start_matches('\u{feff}'), options).map_err(|error| {
+    let file: Option<YamlFile> = serde_saphyr::from_str_with_options(text.trim_start_matches('\u{feff}'), options).map_err(|error| {
         let place = error.location().map_or_default(|at| format!("line {}, column {}: ", at.line(), at.column()));
         anyhow!("{place}this is not YAML with lines like `name: value`, or a value has the wrong form; indent with blanks, not tabs")
     })?;
@@ -43,11 +43,11 @@ struct Setting {
     found: Option<(Flag, String)>,
 }
 
-struct File(Vec<Setting>);
+struct YamlFile(Vec<Setting>);
 
-impl<'de> Deserialize<'de> for File {
+impl<'de> Deserialize<'de> for YamlFile {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        deserializer.deserialize_map(Section(None)).map(File)
+        deserializer.deserialize_map(Section(None)).map(YamlFile)
     }
 }
 

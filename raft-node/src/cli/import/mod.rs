@@ -20,7 +20,7 @@ use serde_json::json;
 
 use self::access::{Access, AccessArgs};
 use self::connection::Connection;
-use self::source::Source;
+use self::source::EtcdSource;
 use super::progress::{Amount, Progress};
 use super::scratch::Scratch;
 use super::{Done, limits, offline, output};
@@ -64,7 +64,7 @@ pub(super) fn run(args: &ImportArgs) -> Result<Done> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().context("cannot start tokio")?;
     let backup = NewBackup::create(&args.file)?;
     let access = Access::new(&args.etcd)?;
-    let mut source = Source(runtime.block_on(Connection::open(&access))?);
+    let mut source = EtcdSource(runtime.block_on(Connection::open(&access))?);
     if !args.without_users {
         let has_authentication = runtime.block_on(source.0.has_authentication());
         ensure!(

@@ -23,9 +23,9 @@ use crate::cli::progress::{Amount, Progress};
 const PAGE_BYTES: usize = 32 << 20;
 const PAGE_KEYS: [usize; 2] = [64, 50_000];
 
-pub(super) struct Source<'a>(pub(super) Connection<'a>);
+pub(super) struct EtcdSource<'a>(pub(super) Connection<'a>);
 
-impl Source<'_> {
+impl EtcdSource<'_> {
     async fn range(&mut self, keys: KeyRange, revision: i64, limit: usize) -> Result<pb::RangeResponse> {
         let limit = limit.try_into()?;
         let request =

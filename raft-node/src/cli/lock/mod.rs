@@ -20,10 +20,10 @@ use clap::Args;
 use raft_node::client::Client;
 use raft_node_kv::commands::{new_lease_id, request};
 use raft_node_kv::service::queue;
-use raft_node_kv::service::queue::{Place, Turn};
+use raft_node_kv::service::queue::{Turn, WaiterKey};
 use tokio::time::{Instant, sleep, timeout_at};
 
-use self::orders::{Order, Signals};
+use self::orders::{ForwardedSignals, Order};
 use self::running::Running;
 use super::history::{self, PAUSE};
 use super::values::parse_ttl;
@@ -54,12 +54,12 @@ struct Claim<'a> {
     ttl: Duration,
     /// When the last renewal that has succeeded was asked for.
     renewed: Cell<Instant>,
-    place: OnceCell<Place>,
+    place: OnceCell<WaiterKey>,
 }
 
 pub(super) fn run(args: &LockArgs) -> Result<Done> {
     ensure!(!args.name.is_empty(), "the name of the lock is empty");
-    let mut signals = Signals::catch().context("cannot catch signals")?;
+    let mut signals = ForwardedSignals::catch().context("cannot catch signals")?;
     descendants::adopt_orphans().context("the command's processes could not be found again")?;
     commands::with_client(&args.client, false, async |client| {
         commands::require_store(&client).await?;
@@ -107,10 +107,10 @@ impl<'a> Claim<'a> {
     }
 
     /// Waits for the lock, and then runs the command. Its exit code becomes ours.
-    async fn hold(&self, signals: &mut Signals, running: &mut Option<Running>) -> Result<Done> {
+    async fn hold(&self, signals: &mut ForwardedSignals, running: &mut Option<Running>) -> Result<Done> {
         let join = queue::join(self.args.name.as_bytes(), self.lease, Bytes::new());
         let (_, joined) = history::write(self.client, join.clone()).await?;
-        let place = Place::of(&joined).context("the lock's key is missing in the reply")?;
+        let place = WaiterKey::of(&joined).context("the lock's key is missing in the reply")?;
         let place = self.place.get_or_init(|| place);
         loop {
             let turn = self.turn(place).await;
@@ -135,9 +135,9 @@ impl<'a> Claim<'a> {
         }
     }
 
-    async fn turn(&self, place: &Place) -> Result<Turn> {
+    async fn turn(&self, place: &WaiterKey) -> Result<Turn> {
         let (_, seen) = history::read(self.client, request::ReadTxn(place.look(self.args.name.as_bytes()))).await?;
-        Ok(Place::turn(&seen))
+        Ok(WaiterKey::turn(&seen))
     }
 
     /// Renews the lease. Returns when the lock is lost, or may be so soon.

@@ -36,13 +36,13 @@ impl Caught {
 }
 
 /// The signals that are passed on to the command.
-pub(super) struct Signals(SignalsInfo<WithRawSiginfo>);
+pub(super) struct ForwardedSignals(SignalsInfo<WithRawSiginfo>);
 
-impl Signals {
+impl ForwardedSignals {
     /// Those that are ignored stay so, also for the command.
-    pub(super) fn catch() -> std::io::Result<Signals> {
+    pub(super) fn catch() -> std::io::Result<ForwardedSignals> {
         let heeded = [SIGINT, SIGTERM, SIGHUP].into_iter().filter(|signal| !signals::is_ignored(*signal));
-        SignalsInfo::new(heeded).map(Signals)
+        SignalsInfo::new(heeded).map(ForwardedSignals)
     }
 
     /// Those that have arrived since the last call.

@@ -9,7 +9,7 @@ use std::process::{Child, Command};
 use std::time::Duration;
 
 use anyhow::{Context as _, Result};
-use raft_node_kv::service::queue::Place;
+use raft_node_kv::service::queue::WaiterKey;
 use rustix::io::{FdFlags, fcntl_setfd, ioctl_fionbio};
 use rustix::process::Pid;
 use tokio::time::{Instant, sleep};
@@ -32,7 +32,7 @@ pub(super) struct Running {
 impl Running {
     /// The command begins with the first call of [`allow_until`](Self::allow_until). When it is ended, it has `grace` from
     /// SIGTERM to SIGKILL.
-    pub(super) fn start(args: &LockArgs, place: &Place, grace: Duration) -> Result<Running> {
+    pub(super) fn start(args: &LockArgs, place: &WaiterKey, grace: Duration) -> Result<Running> {
         let (reader, writer) = pipe().context("cannot make a pipe")?;
         let others = descendants::list().iter().map(|process| process.pid).collect();
         let mut command = Command::new("/proc/self/exe");

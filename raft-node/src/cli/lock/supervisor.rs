@@ -14,7 +14,7 @@ use clap::Parser;
 use rustix::process::{Pid, WaitOptions, setsid, wait};
 
 use super::descendants::{self, Process};
-use super::orders::{self, Caught, Order, Signals};
+use super::orders::{self, Caught, ForwardedSignals, Order};
 use crate::cli::Done;
 
 /// The program is a supervisor if it is started under this name. A `pkill raft-node` does not match it.
@@ -43,7 +43,7 @@ pub(in crate::cli) fn run(args: &Args) -> Result<Done> {
     // Only for people who list the processes.
     #[cfg(target_os = "linux")]
     let _ = rustix::thread::set_name(c"lock-supervisor");
-    let mut signals = Signals::catch().context("cannot catch signals")?;
+    let mut signals = ForwardedSignals::catch().context("cannot catch signals")?;
     descendants::adopt_orphans()?;
     let caller = Process::own()?;
     let orders = receive(File::open(&args.orders).context("cannot open the pipe from `lock`")?)?;

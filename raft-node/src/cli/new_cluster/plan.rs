@@ -8,7 +8,7 @@ pub(super) type Nodes = BTreeSet<NodeId>;
 
 /// What is known of one node.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Found {
+pub(super) enum NodeState {
     /// It has not answered, for this reason. It may be the only node that still has the data of a cluster.
     Silent(String),
     /// It has an entry or a leader.
@@ -32,15 +32,15 @@ pub(super) enum Refusal {
 }
 
 /// The nodes that are to be asked to bootstrap. The operator has vouched for those in `without`: they need not answer.
-pub(super) fn plan(found: &BTreeMap<NodeId, Found>, without: &Nodes) -> Result<Nodes, Refusal> {
-    if let Some((id, _)) = found.iter().find(|(_, found)| **found == Found::HasCluster) {
+pub(super) fn plan(found: &BTreeMap<NodeId, NodeState>, without: &Nodes) -> Result<Nodes, Refusal> {
+    if let Some((id, _)) = found.iter().find(|(_, found)| **found == NodeState::HasCluster) {
         return Err(Refusal::HasCluster(*id));
     }
     let mut lists = BTreeMap::new();
     let mut silent = Nodes::new();
     for (&id, found) in found.iter().filter(|(id, _)| !without.contains(id)) {
         match found {
-            Found::Waits(list) => drop(lists.insert(id, list)),
+            NodeState::Waits(list) => drop(lists.insert(id, list)),
             _ => drop(silent.insert(id)),
         }
     }
@@ -71,18 +71,18 @@ mod tests {
 
     #[test]
     fn a_cluster_is_bootstrapped_only_if_all_initial_members_wait_and_agree() {
-        let waits = |ids: &[u64]| Found::Waits(nodes(ids));
+        let waits = |ids: &[u64]| NodeState::Waits(nodes(ids));
         let all = || waits(&[1, 2, 3]);
-        let silent = || Found::Silent(String::new());
+        let silent = || NodeState::Silent(String::new());
         let has_cluster = |id| Err(Refusal::HasCluster(NodeId(id)));
         let differs = |id| Err(Refusal::ListsDiffer(NodeId(1), NodeId(id)));
         // The nodes from 1 on, those to go without, and the outcome.
-        let cases: [(&str, Vec<Found>, &[u64], _); 14] = [
+        let cases: [(&str, Vec<NodeState>, &[u64], _); 14] = [
             ("all wait", vec![all(), all(), all()], &[], Ok(nodes(&[1, 2, 3]))),
             ("a lone node", vec![waits(&[1])], &[], Ok(nodes(&[1]))),
-            ("one has data", vec![all(), all(), Found::HasCluster], &[], has_cluster(3)),
-            ("no flag passes over data", vec![all(), all(), Found::HasCluster], &[3], has_cluster(3)),
-            ("a later member has data", vec![all(), all(), all(), Found::HasCluster], &[], has_cluster(4)),
+            ("one has data", vec![all(), all(), NodeState::HasCluster], &[], has_cluster(3)),
+            ("no flag passes over data", vec![all(), all(), NodeState::HasCluster], &[3], has_cluster(3)),
+            ("a later member has data", vec![all(), all(), all(), NodeState::HasCluster], &[], has_cluster(4)),
             ("one is down", vec![all(), silent(), all()], &[], Err(Refusal::Silent(nodes(&[2])))),
             ("all are down", vec![silent(), silent()], &[], Err(Refusal::Silent(nodes(&[1, 2])))),
             ("without the one that is down", vec![all(), silent(), all()], &[2], Ok(nodes(&[1, 3]))),

@@ -12,7 +12,7 @@ use raft_node_api::facts::Facts;
 use serde_json::json;
 use tokio::time::sleep;
 
-use super::plan::{Found, Nodes, Refusal, plan};
+use super::plan::{NodeState, Nodes, Refusal, plan};
 use crate::cli::commands::{self, reason};
 use crate::cli::exit::ClusterExists;
 use crate::cli::{ClientArgs, Done, output};
@@ -45,7 +45,7 @@ pub(super) async fn run(args: &ClientArgs, client: &Client, without: &Nodes) -> 
 }
 
 /// Asks the nodes in the client's settings, and the initial members that these name.
-async fn survey(client: &Client) -> Result<BTreeMap<NodeId, Found>> {
+async fn survey(client: &Client) -> Result<BTreeMap<NodeId, NodeState>> {
     let mut all = BTreeMap::new();
     loop {
         let unasked: Vec<_> = client.nodes().into_iter().filter(|id| !all.contains_key(id)).collect();
@@ -54,7 +54,7 @@ async fn survey(client: &Client) -> Result<BTreeMap<NodeId, Found>> {
         }
         for (id, found) in join_all(unasked.into_iter().map(async |id| (id, ask(client, id).await))).await {
             let found = match found {
-                Err(error @ Error::Timeout { .. }) => Found::Silent(reason(id, &error)),
+                Err(error @ Error::Timeout { .. }) => NodeState::Silent(reason(id, &error)),
                 found => found?,
             };
             all.insert(id, found);
@@ -62,17 +62,17 @@ async fn survey(client: &Client) -> Result<BTreeMap<NodeId, Found>> {
     }
 }
 
-async fn ask(client: &Client, id: NodeId) -> Result<Found, Error> {
+async fn ask(client: &Client, id: NodeId) -> Result<NodeState, Error> {
     let status = client.status(id).await?;
     if status.last_index > 0 || status.leader.is_some() || Facts::of(&status).founding_id.is_some() {
-        return Ok(Found::HasCluster);
+        return Ok(NodeState::HasCluster);
     }
     let members = client.initial_members(id).await?;
     let known = client.nodes();
     for (member, address) in members.iter().filter(|(member, _)| !known.contains(member)) {
         client.add_node(*member, address);
     }
-    Ok(Found::Waits(members.into_keys().collect()))
+    Ok(NodeState::Waits(members.into_keys().collect()))
 }
 
 /// Returns the leader's status once all `nodes` belong to its cluster. `failures` are those of the requests to bootstrap.
@@ -101,9 +101,9 @@ async fn await_leader(client: &Client, nodes: &Nodes, failures: Vec<String>) -> 
     }
 }
 
-fn explain(refusal: Refusal, found: &BTreeMap<NodeId, Found>, waited: Duration) -> anyhow::Error {
+fn explain(refusal: Refusal, found: &BTreeMap<NodeId, NodeState>, waited: Duration) -> anyhow::Error {
     let initial_members = |id| match found.get(&id) {
-        Some(Found::Waits(members)) if !members.is_empty() => list(members),
+        Some(NodeState::Waits(members)) if !members.is_empty() => list(members),
         _ => "none".to_owned(),
     };
     match refusal {
@@ -114,7 +114,7 @@ fn explain(refusal: Refusal, found: &BTreeMap<NodeId, Found>, waited: Duration) 
         .into(),
         Refusal::Silent(silent) => {
             let why = |id: &NodeId| match found.get(id) {
-                Some(Found::Silent(why)) => (*id, why.clone()),
+                Some(NodeState::Silent(why)) => (*id, why.clone()),
                 _ => (*id, String::new()),
             };
             let nodes = Complaints(silent.iter().map(why).collect());

@@ -67,7 +67,7 @@ pub(super) async fn run(config: &NodeConfig, drop_in: &DropIn, blank: Option<Ide
         // Some start scripts say `existing` whenever there is a data directory. Initial members must then still listen.
         let unchanged = blank.as_ref().filter(|blank| blank.is_like(&founder));
         let if_silent = unchanged.map_or(IfSilent::Wait, IfSilent::Keep);
-        let join::Found { identity, has_only_https, .. } =
+        let join::OwnMembership { identity, has_only_https, .. } =
             join::ask_members(config, drop_in, others, if_silent).await?;
         if has_only_https {
             known = PeerSchemes { http: [].into(), has_https: true, ..known };

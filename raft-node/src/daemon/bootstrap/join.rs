@@ -23,7 +23,7 @@ const ADDED_WITHIN: Duration = Duration::from_secs(10);
 const WARN_EVERY: Duration = Duration::from_secs(30);
 
 /// Who this node is, by the word of one member.
-pub(super) struct Found {
+pub(super) struct OwnMembership {
     pub(super) identity: Identity,
     /// Whether all members have https, whatever this node's flags say.
     pub(super) has_only_https: bool,
@@ -55,11 +55,11 @@ pub(super) async fn ask_members(
     drop_in: &DropIn,
     members: &[String],
     if_silent: IfSilent<'_>,
-) -> Result<Found> {
+) -> Result<OwnMembership> {
     let kept = match if_silent {
         IfSilent::Wait => None,
         IfSilent::Keep(identity) => {
-            Some(Found { identity: identity.clone(), has_only_https: false, has_leader: false })
+            Some(OwnMembership { identity: identity.clone(), has_only_https: false, has_leader: false })
         }
     };
     if members.is_empty() {
@@ -112,7 +112,7 @@ async fn ask(
     config: &NodeConfig,
     drop_in: &DropIn,
     address: &str,
-) -> Result<Found, Obstacle> {
+) -> Result<OwnMembership, Obstacle> {
     let mut member = endpoint.ask_statement(address).await.map_err(Obstacle::NoAnswer)?;
     address.clone_into(&mut member.address);
     let status = status_as_member(config, drop_in, asking_id(drop_in), &member).await.map_err(Obstacle::NoAnswer)?;
@@ -125,5 +125,5 @@ async fn ask(
     let found = peers.iter().find(|(_, address)| own.iter().any(|own| is_same_address(own, address)));
     let id = *found.ok_or(Obstacle::NotAdded)?.0;
     let identity = Identity { cluster: member.cluster, id, peers, has_begun_alone: false };
-    Ok(Found { identity, has_only_https, has_leader: status.leader.is_some() })
+    Ok(OwnMembership { identity, has_only_https, has_leader: status.leader.is_some() })
 }

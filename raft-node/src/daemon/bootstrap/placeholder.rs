@@ -31,7 +31,7 @@ const UNFINISHED: &str = "snap/db.link";
 
 /// What is at `snap/db`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Found {
+enum PlaceholderState {
     Missing,
     /// The link.
     Link,
@@ -43,31 +43,35 @@ enum Found {
     Database,
 }
 
-fn look(folder: &Path) -> io::Result<Found> {
+fn look(folder: &Path) -> io::Result<PlaceholderState> {
     let path = folder.join(DATABASE);
     let found = match path.symlink_metadata() {
         Err(error) if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory) => {
-            return Ok(Found::Missing);
+            return Ok(PlaceholderState::Missing);
         }
         found => found?,
     };
     if found.is_symlink() {
         let target = fs::read_link(&path)?;
         if target.ends_with(UNREADABLE.trim_start_matches('/')) {
-            return Ok(if target == Path::new(UNREADABLE) { Found::Link } else { Found::Remnant });
+            return Ok(if target == Path::new(UNREADABLE) {
+                PlaceholderState::Link
+            } else {
+                PlaceholderState::Remnant
+            });
         }
     }
     let is_own_folder = || has_note(folder) || folder.join(IDENTITY).exists();
     if found.file_type().is_socket() || found.is_file() && found.len() == 0 && is_own_folder() {
-        return Ok(Found::Remnant);
+        return Ok(PlaceholderState::Remnant);
     }
-    Ok(if is_text(&path)? { Found::Text } else { Found::Database })
+    Ok(if is_text(&path)? { PlaceholderState::Text } else { PlaceholderState::Database })
 }
 
 /// Whether `snap/db` in the folder `member` is a placeholder of any kind.
 pub(super) fn is_in(folder: &Path) -> Result<bool> {
     let found = look(folder).with_context(|| format!("cannot read {}", folder.join(DATABASE).display()))?;
-    Ok(!matches!(found, Found::Missing | Found::Database))
+    Ok(!matches!(found, PlaceholderState::Missing | PlaceholderState::Database))
 }
 
 /// Whether the folder `member` has the note. An archive has that even if it has left the placeholder out.
@@ -93,7 +97,7 @@ pub(super) fn write(folder: &Path) -> Result<()> {
 fn write_with(folder: &Path, make_link: fn(&Path) -> io::Result<()>) -> io::Result<()> {
     let database = folder.join(DATABASE);
     let found = look(folder)?;
-    if !matches!(found, Found::Link | Found::Database) {
+    if !matches!(found, PlaceholderState::Link | PlaceholderState::Database) {
         durable::create_dir_all(&folder.join(SNAP), 0o700)?;
         let unfinished = folder.join(UNFINISHED);
         // A crash may have left it.
@@ -102,7 +106,7 @@ fn write_with(folder: &Path, make_link: fn(&Path) -> io::Result<()>) -> io::Resu
             Ok(()) => durable::sync_name(&database)?,
             Err(error) => {
                 tracing::warn!(%error, "`{DATABASE}` cannot be a link here, so a copy of it may succeed, and has no data");
-                if found == Found::Missing {
+                if found == PlaceholderState::Missing {
                     durable::write(&database, [FIRST_LINE, ADVICE].concat(), durable::ORDINARY)?;
                 }
             }
@@ -161,7 +165,7 @@ mod tests {
     fn the_text_stands_in_where_no_link_can_be_made() {
         let folder = tempfile::tempdir().unwrap();
         write_with(folder.path(), |_| Err(io::ErrorKind::Unsupported.into())).unwrap();
-        assert!(look(folder.path()).unwrap() == Found::Text && has_note(folder.path()));
+        assert!(look(folder.path()).unwrap() == PlaceholderState::Text && has_note(folder.path()));
     }
 
     #[test]

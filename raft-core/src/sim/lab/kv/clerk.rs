@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;
 
-use super::service::{Op, Request, Service, Text};
+use super::service::{ClerkRequest, Op, Service, Text};
 use crate::sim::lab::harness::{Lab, ensure};
 use crate::sim::lab::{Outcome, Snapshots};
 use crate::sim::linearizability::{Timed, Verdict, check_model};
@@ -98,7 +98,7 @@ impl Kv {
 
     /// Calls a server. Returns the result of the operation, or `None` if the server does not lead, or the request or
     /// the reply was lost.
-    async fn call(&self, links: &Links, server: usize, request: &Request) -> Option<String> {
+    async fn call(&self, links: &Links, server: usize, request: &ClerkRequest) -> Option<String> {
         let lab = &self.lab;
         let Some(life) = lab.life(server).filter(|_| links.0.borrow()[server]) else {
             lab.sleep(lab.between(0, 99)).await;
@@ -120,7 +120,7 @@ impl Kv {
     }
 
     /// The server's side: proposes the operation and waits for its result.
-    async fn serve(&self, server: usize, life: u64, request: &Request) -> Option<String> {
+    async fn serve(&self, server: usize, life: u64, request: &ClerkRequest) -> Option<String> {
         if let Some(known) = self.service.look(server, |machine| machine.outcome(request)) {
             return Some(known);
         }
@@ -186,7 +186,7 @@ impl Clerk {
     #[cfg(test)]
     pub(super) async fn get_from(&mut self, server: usize, key: &str) -> String {
         self.serial += 1;
-        let request = Request { clerk: self.id, serial: self.serial, key: key.to_owned(), op: Op::Get };
+        let request = ClerkRequest { clerk: self.id, serial: self.serial, key: key.to_owned(), op: Op::Get };
         let invoked = self.kv.lab.now();
         self.kv.lab.sleep(1).await;
         let found = self.kv.service.look(server, |machine| machine.value(key));
@@ -196,7 +196,7 @@ impl Clerk {
 
     async fn run(&mut self, key: &str, op: Op) -> String {
         self.serial += 1;
-        let request = Request { clerk: self.id, serial: self.serial, key: key.to_owned(), op };
+        let request = ClerkRequest { clerk: self.id, serial: self.serial, key: key.to_owned(), op };
         let invoked = self.kv.lab.now();
         let found = loop {
             let server = self.servers[self.leader];
@@ -212,7 +212,7 @@ impl Clerk {
         found
     }
 
-    fn note(&self, request: Request, found: &str, invoked: Instant) {
+    fn note(&self, request: ClerkRequest, found: &str, invoked: Instant) {
         let returned = Some(self.kv.lab.now());
         let timed = Timed { action: (request.op, found.to_owned()), invoked, returned };
         self.kv.history.borrow_mut().entry(request.key).or_default().push(timed);

@@ -23,7 +23,7 @@ pub(super) enum Op {
 
 /// An operation. Clerk and serial number identify it.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Request {
+pub(super) struct ClerkRequest {
     pub(super) clerk: u64,
     /// Counts the operations of the clerk, which waits for each before it begins the next.
     pub(super) serial: u64,
@@ -31,7 +31,7 @@ pub(super) struct Request {
     pub(super) op: Op,
 }
 
-impl Request {
+impl ClerkRequest {
     /// As a command in the log: `clerk u32, serial u32, kind u8, length of the key u8, key, value`.
     pub(super) fn encode(&self) -> Vec<u8> {
         let (kind, value) = match &self.op {
@@ -48,7 +48,7 @@ impl Request {
         bytes
     }
 
-    fn decode(bytes: &[u8]) -> Option<Request> {
+    fn decode(bytes: &[u8]) -> Option<ClerkRequest> {
         let (clerk, rest) = bytes.split_first_chunk::<4>()?;
         let (serial, rest) = rest.split_first_chunk::<4>()?;
         let (&[kind, length], rest) = rest.split_first_chunk::<2>()?;
@@ -61,7 +61,7 @@ impl Request {
             _ => return None,
         };
         let (clerk, serial) = (u32::from_be_bytes(*clerk).into(), u32::from_be_bytes(*serial).into());
-        Some(Request { clerk, serial, key, op })
+        Some(ClerkRequest { clerk, serial, key, op })
     }
 }
 
@@ -81,7 +81,7 @@ pub(super) struct Machine {
 }
 
 impl Machine {
-    fn apply(&mut self, index: u64, request: &Request) {
+    fn apply(&mut self, index: u64, request: &ClerkRequest) {
         self.at.insert(index, (request.clerk, request.serial));
         if self.newest.get(&request.clerk).is_some_and(|(serial, _)| *serial >= request.serial) {
             return;
@@ -139,13 +139,13 @@ impl Machine {
     }
 
     /// The result of this operation, if it was applied and is its clerk's newest.
-    pub(super) fn outcome(&self, request: &Request) -> Option<String> {
+    pub(super) fn outcome(&self, request: &ClerkRequest) -> Option<String> {
         let (serial, found) = self.newest.get(&request.clerk)?;
         (*serial == request.serial).then(|| found.clone())
     }
 
     /// Whether this operation is the one at `index`.
-    pub(super) fn holds(&self, index: u64, request: &Request) -> bool {
+    pub(super) fn holds(&self, index: u64, request: &ClerkRequest) -> bool {
         self.at.get(&index) == Some(&(request.clerk, request.serial))
     }
 }
@@ -248,7 +248,7 @@ impl Applier for Service {
         }
         machine.applied = index;
         if entry.kind == EntryKind::Command {
-            let request = Request::decode(entry.payload).ok_or_else(|| format!("{entry:?} is no operation"))?;
+            let request = ClerkRequest::decode(entry.payload).ok_or_else(|| format!("{entry:?} is no operation"))?;
             machine.apply(index, &request);
         }
         Ok(())
@@ -284,8 +284,8 @@ mod tests {
     use crate::sim::linearizability::{Timed, Verdict, check_model};
     use crate::types::Instant;
 
-    fn request(clerk: u64, serial: u64, op: Op) -> Request {
-        Request { clerk, serial, key: "k".into(), op }
+    fn request(clerk: u64, serial: u64, op: Op) -> ClerkRequest {
+        ClerkRequest { clerk, serial, key: "k".into(), op }
     }
 
     #[test]
@@ -323,9 +323,9 @@ mod tests {
     fn requests_survive_the_log() {
         for op in [Op::Get, Op::Put("a b".into()), Op::Append(String::new())] {
             let request = request(7, 300, op);
-            assert_eq!(Request::decode(&request.encode()), Some(request));
+            assert_eq!(ClerkRequest::decode(&request.encode()), Some(request));
         }
-        assert_eq!(Request::decode(b"short"), None);
+        assert_eq!(ClerkRequest::decode(b"short"), None);
     }
 
     #[test]

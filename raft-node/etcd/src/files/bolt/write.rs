@@ -42,7 +42,7 @@ impl Entries for Pairs {
     }
 }
 
-struct Node {
+struct BtreeNode {
     page: u64,
     pages: u64,
     /// The first entry at or below it.
@@ -53,14 +53,14 @@ struct Node {
 }
 
 /// The nodes of a tree, in the order of their pages. The root comes last.
-struct Tree(Vec<Node>);
+struct Btree(Vec<BtreeNode>);
 
 /// A file that is planned.
 pub(crate) struct Writer<'a> {
     layout: Layout,
-    buckets: Vec<(Tree, &'a mut dyn Entries)>,
+    buckets: Vec<(Btree, &'a mut dyn Entries)>,
     /// The tree that lists the buckets.
-    top: (Tree, Pairs),
+    top: (Btree, Pairs),
 }
 
 /// Gives out the pages of a file.
@@ -97,7 +97,7 @@ impl<'a> Writer<'a> {
             seal(&mut page);
             out.write_all(&page)?;
         }
-        let mut write_tree = |tree: &Tree, entries: &mut dyn Entries, has_buckets| {
+        let mut write_tree = |tree: &Btree, entries: &mut dyn Entries, has_buckets| {
             tree.0.iter().try_for_each(|node| {
                 let mut bytes = tree.encode(node, entries, has_buckets)?;
                 bytes.resize(node.pages as usize * page_size, 0);
@@ -112,7 +112,7 @@ impl<'a> Writer<'a> {
 }
 
 impl Layout {
-    fn plan_tree(&mut self, entries: &dyn Entries) -> Tree {
+    fn plan_tree(&mut self, entries: &dyn Entries) -> Btree {
         let mut nodes = Vec::new();
         let size = |index| entries.key(index).len() + entries.value_length(index);
         for (elements, bytes) in self.divide(0..entries.count(), 1, size) {
@@ -126,7 +126,7 @@ impl Layout {
             }
             level = level.end..nodes.len();
         }
-        Tree(nodes)
+        Btree(nodes)
     }
 
     /// Divides elements among one node or more, each with at `least` so many. Also returns the bytes of each node.
@@ -146,19 +146,20 @@ impl Layout {
         nodes
     }
 
-    fn place(&mut self, first: usize, is_leaf: bool, elements: Range<usize>, bytes: usize) -> Node {
-        let node = Node { page: self.pages, pages: bytes.div_ceil(self.page_size) as u64, first, is_leaf, elements };
+    fn place(&mut self, first: usize, is_leaf: bool, elements: Range<usize>, bytes: usize) -> BtreeNode {
+        let node =
+            BtreeNode { page: self.pages, pages: bytes.div_ceil(self.page_size) as u64, first, is_leaf, elements };
         self.pages += node.pages;
         node
     }
 }
 
-impl Tree {
+impl Btree {
     fn root(&self) -> u64 {
         self.0.last().map_or(0, |root| root.page)
     }
 
-    fn encode(&self, node: &Node, entries: &mut dyn Entries, has_buckets: bool) -> io::Result<Vec<u8>> {
+    fn encode(&self, node: &BtreeNode, entries: &mut dyn Entries, has_buckets: bool) -> io::Result<Vec<u8>> {
         let count = node.elements.len();
         let mut page = header(node.page, if node.is_leaf { LEAF } else { BRANCH }, count, node.pages);
         let mut data = Vec::new();

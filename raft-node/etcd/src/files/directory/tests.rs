@@ -11,7 +11,7 @@ use tempfile::TempDir;
 
 use super::{members, refuse_v2_keys};
 use crate::files::members::{ADD, ADD_LEARNER, ConfChange, REMOVE, UPDATE};
-use crate::files::snap::{ConfState, Metadata, Position, Snapshot};
+use crate::files::snap::{ConfState, Position, Snapshot, SnapshotMetadata};
 use crate::files::wal::Summary;
 use crate::files::{Error, snap, v2};
 
@@ -52,7 +52,8 @@ fn snapshot_file(index: u64, voters: &[u64], described: &[(u64, &str)]) -> Vec<u
 
 fn file_with_tree(index: u64, voters: &[u64], tree: &Value) -> Vec<u8> {
     let members = ConfState { voters: voters.to_vec(), learners: Vec::new() };
-    let snapshot = Snapshot { tree: tree.to_string().into(), metadata: Metadata { members, index, term: TERM } };
+    let snapshot =
+        Snapshot { tree: tree.to_string().into(), metadata: SnapshotMetadata { members, index, term: TERM } };
     let snapshot = snapshot.encode_to_vec();
     snap::File { crc: crc32c::crc32c(&snapshot), snapshot: snapshot.into() }.encode_to_vec()
 }

@@ -44,18 +44,18 @@ impl Store {
     }
 }
 
-fn backlog(bytes: usize) -> (Arc<Backlog>, mpsc::UnboundedReceiver<(Token, Item)>) {
+fn backlog(bytes: usize) -> (Arc<Backlog>, mpsc::UnboundedReceiver<(WatcherId, CatchUpItem)>) {
     let (items, received) = mpsc::unbounded_channel();
     let buffered = Budget::new(bytes);
     (Arc::new(Backlog { items, budget: buffered.part(bytes.min(10_000_000)), buffered }), received)
 }
 
 /// Each delivery as its token and its number of changes, which is 0 for a watcher that has caught up.
-fn take_all(received: &mut mpsc::UnboundedReceiver<(Token, Item)>) -> Vec<(Token, usize)> {
+fn take_all(received: &mut mpsc::UnboundedReceiver<(WatcherId, CatchUpItem)>) -> Vec<(WatcherId, usize)> {
     let describe = |(token, item)| match item {
-        Item::Changes(changes, _) => (token, changes.len()),
-        Item::CaughtUp(_) => (token, 0),
-        Item::TooLarge(_) | Item::Failed(_) => panic!("watcher {token} has ended"),
+        CatchUpItem::Changes(changes, _) => (token, changes.len()),
+        CatchUpItem::CaughtUp(_) => (token, 0),
+        CatchUpItem::TooLarge(_) | CatchUpItem::Failed(_) => panic!("watcher {token} has ended"),
     };
     std::iter::from_fn(|| received.try_recv().ok()).map(describe).collect()
 }
@@ -121,7 +121,7 @@ fn a_revision_beyond_the_limit_ends_only_the_watcher_that_needs_so_much() {
     unsynced.add(1, KeyRange::ALL, 1, false, all);
     unsynced.add(2, KeyRange::one(key(3)), 1, false, one);
     store.serve(&mut unsynced);
-    assert!(matches!(for_all.try_recv(), Ok((1, Item::TooLarge(1)))));
+    assert!(matches!(for_all.try_recv(), Ok((1, CatchUpItem::TooLarge(1)))));
     assert_eq!(take_all(&mut for_one), [(2, 1), (2, 0)]);
 }
 
@@ -132,6 +132,6 @@ fn a_compaction_ends_only_the_watchers_that_it_has_overtaken() {
     unsynced.add(2, KeyRange::ALL, 5, false, backlog);
     let read = unsynced.next_read().unwrap();
     unsynced.dispatch(&read, Err(Failure::Compacted.into()));
-    assert!(matches!(received.try_recv(), Ok((1, Item::Failed(_)))) && received.is_empty());
+    assert!(matches!(received.try_recv(), Ok((1, CatchUpItem::Failed(_)))) && received.is_empty());
     assert_eq!(unsynced.next_revision(), Some(5));
 }

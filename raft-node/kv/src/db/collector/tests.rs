@@ -176,7 +176,7 @@ fn a_relocation_that_fails_is_known_to_have_failed() {
     put(&db, 0..3, 0);
     fs::remove_file(blob_files(dir.path()).pop_first().unwrap()).unwrap();
     for _ in 0..2 {
-        assert!(matches!(Job::Relocate { files: 2, all: 1 }.run(&db), Err(Failure::Compaction)));
+        assert!(matches!(Job::Relocate { files: 2, all: 1 }.run(&db), Err(CollectError::Compaction)));
     }
 }
 
@@ -192,7 +192,7 @@ fn the_sweep_after_a_restore_is_due_until_it_has_succeeded() {
     let mut bytes = fs::read(&path).unwrap();
     bytes[0] ^= 1;
     fs::write(&path, bytes).unwrap();
-    assert!(matches!(schedule.step(&db, false, begin), Err(Failure::Compaction)));
+    assert!(matches!(schedule.step(&db, false, begin), Err(CollectError::Compaction)));
     assert_eq!(schedule.restored, Some(GroupId(2)));
 
     // That database does not recover, so another one stands for it.

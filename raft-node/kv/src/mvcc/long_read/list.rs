@@ -5,7 +5,7 @@ use crate::backend::{Layers, Source as _};
 use crate::base::readers::{Allow, Halt, Sink, Size};
 use crate::commands::{End, Failure, Field, KeyRange, KeySet, KeyValue, Range, RangeReply};
 use crate::mvcc::past::Past;
-use crate::mvcc::scan::{Found, Item, SLICE_BYTES, SLICE_KEYS, Scanner, places_of, work_of};
+use crate::mvcc::scan::{Item, RangeHead, SLICE_BYTES, SLICE_KEYS, Scanner, places_of, work_of};
 use crate::mvcc::work::Work;
 
 /// Reads the ranges of one request.
@@ -22,7 +22,7 @@ pub(super) struct Lister<'a> {
 }
 
 /// A range that is being scanned.
-pub(super) struct Cursor {
+pub(super) struct RangeScan {
     /// The rest of the range.
     pub(super) rest: Range,
     past: Option<Past>,
@@ -59,9 +59,9 @@ impl<'a> Lister<'a> {
     }
 
     /// Begins a range whose revision has been checked.
-    pub(super) fn begin(&self, range: Range) -> Cursor {
+    pub(super) fn begin(&self, range: Range) -> RangeScan {
         let revision = if range.revision > 0 { range.revision } else { self.read.revision };
-        Cursor { rest: Range { revision, ..range }, past: None, is_done: false }
+        RangeScan { rest: Range { revision, ..range }, past: None, is_done: false }
     }
 
     /// Gives the sink the keys of a range whose revision has been checked. The reply has no keys.
@@ -96,11 +96,11 @@ impl<'a> Lister<'a> {
     }
 
     /// Ends at the limit, and counts only the keys that it has passed.
-    fn list_in_order(&mut self, mut cursor: Cursor, sink: &mut dyn Sink) -> Result<RangeReply, Halt> {
+    fn list_in_order(&mut self, mut cursor: RangeScan, sink: &mut dyn Sink) -> Result<RangeReply, Halt> {
         let mut wanted = cursor.rest.most_items();
         let mut reply = RangeReply::default();
         while !reply.more
-            && let Some(Found { mut items, count, .. }) = self.next(&mut cursor)?
+            && let Some(RangeHead { mut items, count, .. }) = self.next(&mut cursor)?
         {
             reply.count += count;
             reply.more = items.len() > wanted;
@@ -114,13 +114,13 @@ impl<'a> Lister<'a> {
         Ok(reply)
     }
 
-    fn list_sorted(&mut self, mut cursor: Cursor, sink: &mut dyn Sink) -> Result<RangeReply, Halt> {
+    fn list_sorted(&mut self, mut cursor: RangeScan, sink: &mut dyn Sink) -> Result<RangeReply, Halt> {
         let range = cursor.rest.clone();
         let sort = |items: &mut [Item]| items.sort_by(|a, b| range.compare(&a.key_value, &b.key_value));
         let mut reply = RangeReply::default();
         let mut kept = Vec::new();
         let mut size = Size::default();
-        while let Some(Found { mut items, count, .. }) = self.next(&mut cursor)? {
+        while let Some(RangeHead { mut items, count, .. }) = self.next(&mut cursor)? {
             reply.count += count;
             if range.sort_by == Field::Value {
                 self.load(&mut items, range.revision)?;
@@ -145,8 +145,8 @@ impl<'a> Lister<'a> {
     }
 
     /// The next slice of a range.
-    pub(super) fn next(&mut self, cursor: &mut Cursor) -> Result<Option<Found>, Halt> {
-        let Cursor { rest, past, is_done } = cursor;
+    pub(super) fn next(&mut self, cursor: &mut RangeScan) -> Result<Option<RangeHead>, Halt> {
+        let RangeScan { rest, past, is_done } = cursor;
         if *is_done {
             return Ok(None);
         }

@@ -12,7 +12,7 @@ const COMPARED_GROWTH: u64 = 8;
 /// Chooses the branches, checks their revisions, and then reads their ranges.
 pub(super) fn read(read: &Prepared, allow: Allow<'_>) -> Result<TxnReply, Halt> {
     let mut lister = Lister::new(read, Work::up_to(MAX_WORK), MAX_REPLY, allow);
-    let mut plan = Plan::default();
+    let mut plan = ReadPlan::default();
     plan.add(&mut lister, &read.txn)?;
     for range in plan.ranges {
         read.check_revision(range)?;
@@ -22,13 +22,13 @@ pub(super) fn read(read: &Prepared, allow: Allow<'_>) -> Result<TxnReply, Halt> 
 
 /// The branches that a transaction takes.
 #[derive(Default)]
-struct Plan<'a> {
+struct ReadPlan<'a> {
     /// The outcome of each transaction, in the order in which they begin.
     outcomes: Vec<bool>,
     ranges: Vec<&'a Range>,
 }
 
-impl<'a> Plan<'a> {
+impl<'a> ReadPlan<'a> {
     fn add(&mut self, lister: &mut Lister<'_>, txn: &'a Txn) -> Result<(), Halt> {
         let mut succeeded = true;
         for compare in &txn.compare {

@@ -17,7 +17,7 @@ use rocksdb::{BottommostLevelCompaction, CompactOptions, DB, SliceTransform};
 use super::*;
 use crate::MAX_SCAN_BYTES;
 use crate::db::layout::{APPLIED, data_key, group_key, write_options};
-use crate::db::tuning::{Index, file_options};
+use crate::db::tuning::{IndexLayout, file_options};
 
 fn identity() -> KvIdentity {
     KvIdentity { cluster: "test".into(), node: NodeId(1) }
@@ -294,7 +294,7 @@ fn an_orderly_end_loses_nothing() {
 fn files_that_were_written_with_a_prefix_extractor_are_read() {
     const EXTRACTOR: &str = "raft.NoPrefix";
     let large = [7; 5000];
-    for index in [Index::Whole, Index::Partitioned] {
+    for index in [IndexLayout::Whole, IndexLayout::Partitioned] {
         let dir = tempfile::tempdir().unwrap();
         apply(&mut open(dir.path()), &[put(b"a", b"1"), put(b"c", &large)]);
 

@@ -8,7 +8,7 @@ use rand::rngs::SmallRng;
 use rand::{RngExt as _, SeedableRng as _};
 
 use super::revisions::{Node, all, delete};
-use crate::auth::{Caller, Change, PasswordHash, Permission, ROOT};
+use crate::auth::{AuthChange, Caller, PasswordHash, Permission, ROOT};
 use crate::commands::{
     AuthFailure, Command, Compare, Failure, Field, KeyRange, Op, Put, Query, Range, Relation, Response, Txn, decode,
     encode,
@@ -30,8 +30,8 @@ fn refusal(reply: &[u8]) -> Option<AuthFailure> {
 }
 
 impl Node {
-    fn change(&mut self, change: Change) -> Option<AuthFailure> {
-        self.refuses(Some(&Caller::Node), &auth::Command::Change(change).encode())
+    fn change(&mut self, change: AuthChange) -> Option<AuthFailure> {
+        self.refuses(Some(&Caller::Node), &auth::AuthCommand::Change(change).encode())
     }
 
     /// The dry run must agree.
@@ -53,8 +53,8 @@ impl Node {
     }
 }
 
-fn grant(keys: KeyRange, permission: Permission) -> Change {
-    Change::GrantPermission { role: "app".into(), keys, permission }
+fn grant(keys: KeyRange, permission: Permission) -> AuthChange {
+    AuthChange::GrantPermission { role: "app".into(), keys, permission }
 }
 
 /// `app` may read and write `a/` and all from `z` on, read `r`, and write `w`. `guest` has no roles.
@@ -65,17 +65,17 @@ fn secured() -> Node {
         node.write::<i64>(&Command::Grant { lease, ttl: 100 }).unwrap();
         keys.iter().for_each(|key| node.put(key, lease));
     }
-    let users =
-        [ROOT, "app", "guest"].map(|name| Change::AddUser { user: name.into(), hash: Some(PasswordHash("h".into())) });
+    let users = [ROOT, "app", "guest"]
+        .map(|name| AuthChange::AddUser { user: name.into(), hash: Some(PasswordHash("h".into())) });
     let roles = [
-        Change::AddRole { role: "app".into() },
+        AuthChange::AddRole { role: "app".into() },
         grant(KeyRange::prefix(b"a/"), Permission::ReadWrite),
         grant(KeyRange { start: "z".into(), ..KeyRange::ALL }, Permission::ReadWrite),
         grant(KeyRange::one("r"), Permission::Read),
         grant(KeyRange::one("w"), Permission::Write),
-        Change::GrantRole { user: "app".into(), role: "app".into() },
-        Change::GrantRole { user: ROOT.into(), role: ROOT.into() },
-        Change::Enable,
+        AuthChange::GrantRole { user: "app".into(), role: "app".into() },
+        AuthChange::GrantRole { user: ROOT.into(), role: ROOT.into() },
+        AuthChange::Enable,
     ];
     users.into_iter().chain(roles).for_each(|change| assert_eq!(node.change(change), None));
     node
@@ -144,7 +144,7 @@ fn a_command_needs_the_rights_of_all_its_parts() {
         [any_user(), Command::Alarm { node: 1, alarm: None }],
     ]);
     let mut pairs: Vec<_> = pairs.iter().map(|pair| pair.each_ref().map(encode)).collect();
-    pairs.push([encode(&any_user()), auth::Command::Change(Change::Enable).encode()]);
+    pairs.push([encode(&any_user()), auth::AuthCommand::Change(AuthChange::Enable).encode()]);
     assert_rights(&pairs, Node::refuses);
 }
 
@@ -197,7 +197,7 @@ fn a_query_needs_the_right_to_read_all_that_it_could_show() {
 #[test]
 fn only_nodes_and_root_may_do_what_nodes_do() {
     let mut node = secured();
-    let login = auth::Command::LogIn { digest: [0; 32], user: ROOT.into(), generation: 1, time: 0 };
+    let login = auth::AuthCommand::LogIn { digest: [0; 32], user: ROOT.into(), generation: 1, time: 0 };
     let member = encode(&Command::Member { node: 1, edit: crate::commands::MemberEdit::Promoted });
     let own = [login.encode(), encode(&Command::Expire { leases: Vec::new() }), crate::Checksum::request(1), member];
     for command in own {
@@ -216,9 +216,9 @@ fn only_nodes_and_root_may_do_what_nodes_do() {
 fn a_new_password_ends_what_was_begun_with_the_old_one() {
     let (mut node, old) = (secured(), Caller::Token { name: "app".into(), generation: 2 });
     let write = encode(&Command::Put(put("w")));
-    let login = auth::Command::LogIn { digest: [0; 32], user: "app".into(), generation: 2, time: 0 }.encode();
+    let login = auth::AuthCommand::LogIn { digest: [0; 32], user: "app".into(), generation: 2, time: 0 }.encode();
     assert_eq!((node.refuses(Some(&old), &write), node.refuses(None, &login)), (None, None));
-    node.change(Change::SetPassword { user: "app".into(), hash: PasswordHash("new".into()) });
+    node.change(AuthChange::SetPassword { user: "app".into(), hash: PasswordHash("new".into()) });
     assert_eq!(node.refuses(Some(&old), &write), Some(AuthFailure::InvalidToken));
     assert_eq!(node.refuses(None, &login), Some(AuthFailure::WrongPassword));
 }
@@ -243,7 +243,7 @@ fn a_session_belongs_to_its_user_also_after_many_have_ended() {
 #[test]
 fn before_format_4_neither_a_wrapper_nor_a_command_for_users_has_an_effect() {
     let mut node = Node::with_history();
-    let add = auth::Command::Change(Change::AddRole { role: "app".into() }).encode();
+    let add = auth::AuthCommand::Change(AuthChange::AddRole { role: "app".into() }).encode();
     assert_eq!(refusal(&node.apply(add)), Some(AuthFailure::NotUpgraded));
     node.apply(auth::wrap(&Caller::Node, &encode(&Command::Put(put("a")))));
     assert!(node.keys().is_empty() && !node.store.monitor().auth().is_used());

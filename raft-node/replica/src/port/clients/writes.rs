@@ -6,7 +6,7 @@ use std::time::Instant;
 use bytes::Bytes;
 use raft_node_api::RequestError;
 use raft_node_api::protocol::Response;
-use raft_node_api::sessions::{self, Answer, Envelope, Refused};
+use raft_node_api::sessions::{self, Envelope, Refused, SessionAnswer};
 use raft_node_remote::wire::{self, Place, Submission};
 use raft_node_runtime::cluster::route::Repeat;
 use raft_node_runtime::server::Ticket;
@@ -167,10 +167,10 @@ impl<A: Application> Clients<A> {
             }
             let session =
                 self.owners.open(raft, owner).await?.ok_or_else(|| later("a new session has ended at once"))?;
-            return Ok(Next::Tell(Answer::Opened { session }));
+            return Ok(Next::Tell(SessionAnswer::Opened { session }));
         };
         if self.owners.look_up(raft, place.session).await? != Some(owner) {
-            return Ok(Next::Tell(Answer::Refused(Refused::SessionExpired)));
+            return Ok(Next::Tell(SessionAnswer::Refused(Refused::SessionExpired)));
         }
         Ok(Next::Propose(self.entry(place, allowed)?))
     }
@@ -178,7 +178,7 @@ impl<A: Application> Clients<A> {
 
 enum Next {
     Propose(Bytes),
-    Tell(Answer<'static>),
+    Tell(SessionAnswer<'static>),
 }
 
 #[derive(Debug, thiserror::Error)]

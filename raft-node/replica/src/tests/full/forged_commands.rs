@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use raft_node_api::Consistency;
-use raft_node_api::sessions::{Answer, Envelope, Refused};
+use raft_node_api::sessions::{Envelope, Refused, SessionAnswer};
 use raft_node_client::{Client, Error};
 use raft_node_remote::wire::{Place, Submission};
 use raft_node_remote::{RemoteOptions, wire};
@@ -50,7 +50,10 @@ async fn send(client: &Client, place: Option<Place>, command: &[u8]) -> Bytes {
 }
 
 async fn open_session(client: &Client) -> u64 {
-    let Some(Answer::Opened { session }) = Answer::decode(&send(client, None, &encoded(&NOTE)).await) else { panic!() };
+    let Some(SessionAnswer::Opened { session }) = SessionAnswer::decode(&send(client, None, &encoded(&NOTE)).await)
+    else {
+        panic!()
+    };
     session
 }
 
@@ -93,7 +96,7 @@ async fn a_remote_puts_only_its_own_well_formed_commands_into_the_log() {
     for _ in 0..2 {
         for serial in [5, 6] {
             let answer = send(&other, Some(Place { session, serial }), &encoded(&NOTE)).await;
-            assert_eq!(Answer::decode(&answer), Some(Answer::Refused(Refused::SessionExpired)));
+            assert_eq!(SessionAnswer::decode(&answer), Some(SessionAnswer::Refused(Refused::SessionExpired)));
         }
         assert_eq!(send(&web, place, &encoded(&NOTE)).await, first);
         let next = cluster.follower().await.unwrap().id();

@@ -130,7 +130,7 @@ async fn walk_the_native_port(client: &Client) {
     let malformed =
         |outcome| assert!(matches!(&outcome, Err(Error::BadRequest(why)) if why.contains("decoded")), "{outcome:?}");
     malformed(client.write(auth::wrap(&auth::Caller::Node, &put)).await);
-    malformed(client.write(auth::Command::Change(auth::Change::Disable).encode()).await);
+    malformed(client.write(auth::AuthCommand::Change(auth::AuthChange::Disable).encode()).await);
     malformed(client.read(auth::wrap(&auth::Caller::Node, &get), Consistency::Stale).await);
     assert_eq!(client.status(node).await.unwrap().last_index, entries, "nothing that is refused takes an entry");
 }
