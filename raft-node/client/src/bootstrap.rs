@@ -6,6 +6,7 @@ use raft_core::NodeId;
 use raft_net::harmless;
 use raft_node_api::protocol::Request;
 
+use crate::attempt::ONCE;
 use crate::{Client, Error};
 
 impl Client {
@@ -16,7 +17,7 @@ impl Client {
     /// [`Error::BadRequest`] says why the node refuses. [`Error::Timeout`] if it cannot be reached.
     pub async fn initial_members(&self, node: NodeId) -> Result<BTreeMap<NodeId, String>, Error> {
         let request = Request::Bootstrap { group: self.inner.group, is_dry_run: true };
-        let body = self.ask(node, &request, self.span()).await?;
+        let body = self.ask(node, &request, self.span(), ONCE).await?;
         let members: BTreeMap<NodeId, String> =
             postcard::from_bytes(&body).map_err(|error| Error::BadAnswer(format!("{error:?}")))?;
         Ok(members.into_iter().map(|(id, address)| (id, harmless(&address))).collect())
@@ -30,6 +31,6 @@ impl Client {
     /// can be repeated.
     pub async fn bootstrap(&self, node: NodeId) -> Result<(), Error> {
         let request = Request::Bootstrap { group: self.inner.group, is_dry_run: false };
-        self.ask(node, &request, self.span()).await.map(drop)
+        self.ask(node, &request, self.span(), ONCE).await.map(drop)
     }
 }

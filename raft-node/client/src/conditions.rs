@@ -8,12 +8,10 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use raft_core::NodeId;
-use raft_node_api::protocol::{NodeStatus, Request};
 use tokio::time::Instant;
 
-use crate::search::Copies;
 use crate::span::Span;
-use crate::{Client, Error, printable};
+use crate::{Client, Error};
 
 /// How long before the end of a request the nodes are asked, unless that is more than half of its time.
 const LEAD: Duration = Duration::from_secs(1);
@@ -35,17 +33,6 @@ pub(crate) fn due(span: Span) -> Instant {
 }
 
 impl Client {
-    /// The status of whichever node the client reaches first. The next request goes to that node, too.
-    ///
-    /// # Errors
-    /// [`Error::Timeout`] when no node can be reached.
-    #[doc(hidden)]
-    pub async fn status_of_any(&self) -> Result<NodeStatus, Error> {
-        let (body, _) =
-            self.run(&Request::Status { group: self.inner.group }, Copies::AreHarmless, self.span()).await?;
-        postcard::from_bytes(&body).map(printable).map_err(|error| Error::BadAnswer(format!("{error:?}")))
-    }
-
     /// Asks the nodes that are connected why they cannot serve, and does not wait for them.
     pub(crate) fn ask_for_conditions(&self) {
         let mut asked_at = self.inner.conditions.asked_at.lock();

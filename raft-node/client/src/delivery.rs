@@ -135,7 +135,7 @@ mod tests {
 
     fn call(callers: &mut Callers, from: &Runtime, link: &Runtime) -> (Waiter, Pending) {
         let _entered = from.enter();
-        let (mut waiter, pending) = Waiter::new();
+        let (mut waiter, pending) = Waiter::new(raft_core::NodeId(1));
         waiter.runtime = callers.note(link.handle().id());
         (waiter, pending)
     }

@@ -21,6 +21,7 @@ const TLS_ALERTS: std::ops::Range<u64> = 0x100..0x200;
 
 /// Why an address has not led to a node of the cluster.
 #[derive(Debug)]
+#[non_exhaustive]
 pub struct NotFound {
     /// Safe to print.
     pub why: String,
@@ -57,7 +58,6 @@ impl From<DialError> for NotFound {
     }
 }
 
-#[doc(hidden)]
 impl Client {
     /// A client of the cluster that has a node at one of the `addresses`. Returns when that node has named the members.
     /// [`ClientConfig::nodes`] may be empty.
@@ -113,9 +113,7 @@ impl Client {
             }
         }
     }
-}
 
-impl Client {
     /// Asks the node at `address` for the members, again and again during `span`.
     async fn join_at(&self, address: &str, cluster: &str, span: Span) -> Result<(), NotFound> {
         let mut failure = NotFound::passing("it has not answered in time".to_owned());

@@ -7,6 +7,8 @@ use std::time::Duration;
 use raft_core::NodeId;
 use raft_node_api::kv::{DecodeError, Refusal};
 
+use crate::failure::Failure;
+
 /// Why a request of a [`Client`](crate::Client) failed, and whether it may have had an effect.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
@@ -56,6 +58,20 @@ pub enum Error {
     /// The client was given settings with which it cannot work.
     #[error("{0}")]
     Config(String),
+}
+
+impl Error {
+    /// For a request that a final `failure` has ended.
+    pub(crate) fn of(failure: Failure) -> Self {
+        match failure {
+            Failure::InDoubt(..) => Error::OutcomeUnknown { why: failure.to_string() },
+            Failure::ReplyTooLong(_, why) => Error::BadAnswer(why),
+            Failure::TooLarge { size, limit } => Error::TooLarge { size, limit },
+            Failure::RefusedForNow(why) => Error::ChangeRefused { later: true, why },
+            Failure::Refused(why) => Error::ChangeRefused { later: false, why },
+            other => Error::BadRequest(other.to_string()),
+        }
+    }
 }
 
 impl From<DecodeError> for Error {

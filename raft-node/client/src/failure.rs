@@ -1,138 +1,133 @@
-//! Why a node could not be reached, and when to try again.
+//! Why one attempt at a request has failed.
 
+use std::fmt;
 use std::time::Duration;
 
-use quinn::{ConnectionError, TransportErrorCode};
-use raft_net::DialError;
-use tokio::time::Instant;
+use bytes::Bytes;
+use raft_core::NodeId;
+use raft_node_api::protocol::Response;
 
-/// How long the error of a failed attempt to connect is also returned to new requests, instead of another attempt.
-const COOL_DOWN: Duration = Duration::from_millis(50);
-/// Shortest time between the beginnings of two attempts that requests cause. An attempt at a node that is down takes
-/// longer anyway.
-const APART: Duration = Duration::from_millis(250);
-/// How often [`APART`] doubles while a node goes on refusing. A refusal may cost it a whole handshake, and hundreds of
-/// clients may be too many for it, or have the same expired certificate.
-const DOUBLINGS: u32 = 3;
-/// A TLS alert (RFC 8446, section 6.2).
-pub(crate) const NO_APPLICATION_PROTOCOL: u8 = 120;
-
-/// Why a node was not reached.
-pub(crate) struct Miss {
-    pub(crate) why: String,
-    /// Something answered, and the connection was refused: by that end or by this one.
-    pub(crate) is_refusal: bool,
-    /// The other end does not speak the protocol.
-    pub(crate) lacks_protocol: bool,
+/// Why one attempt has failed. The rule in [`retry`](crate::retry) says what follows.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum Failure {
+    /// The calling node knows no leader.
+    #[error("no leader is known")]
+    NoLeader,
+    /// The node does not lead. It may name the id and the address of one that does.
+    #[error("node {0} does not lead")]
+    NotLeader(NodeId, Option<(NodeId, String)>),
+    /// The group is not open on the node.
+    #[error("node {0} does not have the group open")]
+    NoGroup(NodeId),
+    /// The node, or its copy of the group, is shutting down.
+    #[error("node {0} is stopping")]
+    Stopping(NodeId),
+    /// The request has not left this process, or the node has refused the connection unread.
+    #[error("node {0}: {1}")]
+    NotSent(NodeId, String),
+    /// A read at the calling node has failed for want of a leader.
+    #[error("no leader has confirmed that this node is up to date")]
+    Unconfirmed,
+    /// A read at the calling node has taken until the deadline.
+    #[error("no leader has confirmed that this node is up to date")]
+    Unanswered,
+    /// The node is overloaded. The next attempt has to wait for this time.
+    #[error("the leader has too much in progress")]
+    Busy(Duration),
+    /// A refusal that may pass, as for lack of space, or while another change of the membership is under way.
+    #[error("{0}")]
+    RefusedForNow(String),
+    /// A refusal that will not pass at this node.
+    #[error("{0}")]
+    Refused(String),
+    /// The request makes no sense to the node, or its sender is no member.
+    #[error("{0}")]
+    BadRequest(String),
+    /// The request is larger than the node accepts.
+    #[error("{size} bytes are over the limit of {limit}")]
+    TooLarge {
+        /// Size, in bytes.
+        size: u64,
+        /// Limit, in bytes.
+        limit: u64,
+    },
+    /// The node takes no forwarded requests.
+    #[error("node {0} takes no requests from other nodes: it was not started as a `Replica`, or is too old")]
+    Unsupported(NodeId),
+    /// The calling node has stopped.
+    #[error("the node has stopped")]
+    Stopped,
+    /// The request may have arrived, and its outcome is unknown.
+    #[error("node {0}: {1}")]
+    InDoubt(NodeId, String),
+    /// The node has sent a response that is longer than the caller accepts.
+    #[error("node {0}: {1}")]
+    ReplyTooLong(NodeId, String),
 }
 
-impl Miss {
-    pub(crate) fn refusal(why: String) -> Self {
-        Miss { why, is_refusal: true, lacks_protocol: false }
+impl Failure {
+    /// Whether the attempt has taken effect, or may yet.
+    pub fn may_have_effect(&self) -> bool {
+        matches!(self, Failure::InDoubt(..) | Failure::ReplyTooLong(..))
     }
 
-    /// The misses at all addresses of a node as one. If one of them is silent, the node may come back there.
-    pub(crate) fn everywhere(misses: Vec<Miss>) -> Self {
-        let is_refusal = misses.iter().all(|miss| miss.is_refusal);
-        let lacks_protocol = misses.iter().any(|miss| miss.lacks_protocol);
-        let why = misses.into_iter().map(|miss| miss.why).collect::<Vec<_>>().join("; ");
-        Miss { why, is_refusal, lacks_protocol }
-    }
-}
-
-impl From<String> for Miss {
-    fn from(why: String) -> Self {
-        Miss { why, is_refusal: false, lacks_protocol: false }
-    }
-}
-
-impl From<DialError> for Miss {
-    fn from(error: DialError) -> Self {
-        let is_refusal = match &error {
-            DialError::Handshake { source: ConnectionError::TimedOut | ConnectionError::LocallyClosed, .. } => false,
-            other => matches!(other, DialError::Handshake { .. }),
-        };
-        let lacks_protocol = matches!(&error, DialError::Handshake { source: ConnectionError::ConnectionClosed(close), .. }
-            if close.error_code == TransportErrorCode::crypto(NO_APPLICATION_PROTOCOL));
-        Miss { why: error.to_string(), is_refusal, lacks_protocol }
-    }
-}
-
-/// An attempt to connect that has failed.
-pub(crate) struct Failure {
-    pub(crate) begun: Instant,
-    pub(crate) ended: Instant,
-    /// The addresses that were tried.
-    pub(crate) places: Vec<String>,
-    pub(crate) miss: Miss,
-}
-
-/// The failures at one node since it was last reached.
-#[derive(Default)]
-pub(crate) struct Failures {
-    /// The last one, and until when no other attempt is made.
-    last: Option<(Failure, Instant)>,
-    /// Refusals in a row.
-    refusals: u32,
-}
-
-impl Failures {
-    /// `random` is between 0 and 1. It keeps clients that were refused together from coming back together.
-    pub(crate) fn add(&mut self, failure: Failure, random: f64) {
-        self.refusals = if failure.miss.is_refusal { self.refusals.saturating_add(1) } else { 0 };
-        let longest = APART * (1 << self.refusals.saturating_sub(1).min(DOUBLINGS));
-        let apart = longest.mul_f64(0.5 + random / 2.0).max(APART);
-        let until = (failure.begun + apart).max(failure.ended + COOL_DOWN);
-        self.last = Some((failure, until));
-    }
-
-    /// The miss that answers a request, instead of another attempt at `places`. The request has waited since `asked`.
-    pub(crate) fn standing(&self, places: &[String], asked: Instant, now: Instant) -> Option<&Miss> {
-        let (failure, until) = self.last.as_ref()?;
-        ((failure.ended >= asked || now < *until) && failure.places == places).then_some(&failure.miss)
-    }
-
-    /// The last refusal at `places`, if it is too early to try again.
-    pub(crate) fn refusal(&self, places: &[String]) -> Option<&Miss> {
-        let now = Instant::now();
-        self.standing(places, now, now).filter(|miss| miss.is_refusal)
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    /// Milliseconds until the next attempt, after a failure at once.
-    fn pause(failures: &mut Failures, is_refusal: bool, random: f64) -> u64 {
-        let (begun, miss) = (Instant::now(), Miss { is_refusal, ..String::new().into() });
-        failures.add(Failure { begun, ended: begun, places: Vec::new(), miss }, random);
-        let is_over = |millis: &u64| {
-            let now = begun + Duration::from_millis(*millis);
-            failures.standing(&[], now, now).is_none()
-        };
-        (1..10_000).find(is_over).unwrap()
-    }
-
-    #[test]
-    fn only_refusals_in_a_row_make_the_pauses_longer() {
-        for (random, pauses) in [(0.0, [250, 250, 500, 1000, 1000]), (1.0, [250, 500, 1000, 2000, 2000])] {
-            let mut failures = Failures::default();
-            assert_eq!([true; 5].map(|is_refusal| pause(&mut failures, is_refusal, random)), pauses);
-            assert_eq!([false, false, true].map(|is_refusal| pause(&mut failures, is_refusal, random)), [250; 3]);
+    /// The reason, for a place that names the node already.
+    pub(crate) fn reason(&self) -> String {
+        match self {
+            Failure::NotSent(_, why) | Failure::InDoubt(_, why) | Failure::ReplyTooLong(_, why) => why.clone(),
+            Failure::NotLeader(node, Some((leader, _))) if leader != node => {
+                format!("does not lead, says that node {leader} does")
+            }
+            Failure::NotLeader(..) => "does not lead, and knows no leader".to_owned(),
+            Failure::Stopping(_) => "is shutting down".to_owned(),
+            Failure::Busy(_) => "is busy".to_owned(),
+            other => other.to_string(),
         }
     }
+}
 
-    #[test]
-    fn a_handshake_that_times_out_is_no_refusal() {
-        let (node, address) = (raft_core::NodeId(1), ([127, 0, 0, 1], 1).into());
-        let is_refusal = |source| Miss::from(DialError::Handshake { node, address, source }).is_refusal;
-        assert_eq!([ConnectionError::TimedOut, ConnectionError::VersionMismatch].map(is_refusal), [false, true]);
-    }
+/// The body of the response of `node`.
+///
+/// # Errors
+/// There is no response, or it is not [`Response::Done`].
+pub fn judge(node: NodeId, response: Result<Response, Failure>) -> Result<Bytes, Failure> {
+    Err(match response? {
+        Response::Done(body) => return Ok(body),
+        Response::NotLeader { hint } => Failure::NotLeader(node, hint),
+        Response::NoGroup => Failure::NoGroup(node),
+        Response::ShuttingDown => Failure::Stopping(node),
+        Response::Busy { retry_after } => Failure::Busy(retry_after),
+        Response::Refused { later: true, why } => Failure::RefusedForNow(why),
+        Response::Refused { later: false, why } => Failure::Refused(why),
+        Response::BadRequest(why) => Failure::BadRequest(why),
+        Response::TooLarge { size, limit } => Failure::TooLarge { size, limit },
+        Response::Unknown => {
+            let why = "leadership was lost before it was committed, or the state machine has pushed no reply";
+            Failure::InDoubt(node, why.to_owned())
+        }
+    })
+}
 
-    #[test]
-    fn a_node_that_is_silent_at_one_address_has_not_refused() {
-        let miss = Miss::everywhere(vec![Miss::refusal("another node".into()), "silent".to_owned().into()]);
-        assert_eq!((miss.why.as_str(), miss.is_refusal), ("another node; silent", false));
+/// Why a request has ended without success.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct GivenUp {
+    /// Of the last attempt.
+    pub failure: Failure,
+    /// Whether there would have been another attempt, given time.
+    pub is_out_of_time: bool,
+    /// Why the calling node could not serve clients when the time was up, if it knew a reason.
+    pub not_ready: Option<String>,
+    /// Why an attempt may have an effect, if one may.
+    pub doubt: Option<String>,
+}
+
+impl fmt::Display for GivenUp {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match &self.not_ready {
+            Some(why) => write!(f, "{}; this node is not ready: {why}", self.failure),
+            None => self.failure.fmt(f),
+        }
     }
 }

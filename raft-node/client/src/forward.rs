@@ -9,16 +9,17 @@ use raft_net::founding::Stated;
 use raft_net::{ClientEndpoint, NetSettings, NoStream, Reports, TlsIdentity};
 use raft_node_api::protocol::{Request, Response};
 use tokio::sync::watch;
-use tokio::time::{Instant, timeout_at};
+use tokio::time::Instant;
 
+use crate::client::Inner;
+use crate::failure::Failure;
 use crate::link::Link;
 use crate::nodes::Nodes;
 use crate::peer_links::PeerLinks;
 pub use crate::probe::Probed;
 use crate::probe::probe;
-use crate::search::Attempt;
 use crate::span::Span;
-use crate::{Client, Error, Inner};
+use crate::{Client, Error};
 
 /// How long a node may be silent. A failover does not wait for this, because the caller hears of the election.
 const SILENCE: Duration = Duration::from_secs(2);
@@ -121,17 +122,6 @@ struct Dialled {
     founding: Stated,
 }
 
-/// Why a forwarded request has no response.
-#[derive(Debug)]
-pub enum NoResponse {
-    /// The node takes no forwarded requests. Nothing was sent.
-    Unsupported,
-    /// Nothing was sent.
-    NotSent(String),
-    /// The request may have arrived.
-    MaybeSent(String),
-}
-
 impl Forwarder {
     /// The dialled connections to use now. They are made anew when the certificate was renewed, and when the founding id has
     /// changed, because the present ones may lead to nodes of another founding.
@@ -165,35 +155,34 @@ impl Forwarder {
     /// Sends a request to `node` once, and waits for the response until `end`.
     ///
     /// # Errors
-    /// [`NoResponse`] says whether the request may have arrived.
-    pub async fn ask(&self, node: NodeId, request: &Request, end: Instant) -> Result<Response, NoResponse> {
+    /// There is no response. The [`Failure`] says whether the request may have arrived.
+    pub async fn ask(&self, node: NodeId, request: &Request, end: Instant) -> Result<Response, Failure> {
+        let link = self.link(node, end).await?;
+        link.ask(request, Span { start: Instant::now(), end }, end).await
+    }
+
+    /// A link with room for a request, by `end`: on the peers' connection if there is one, and otherwise a dialled one.
+    async fn link(&self, node: NodeId, end: Instant) -> Result<Arc<Link>, Failure> {
         let link = match &self.0.peers {
             Some(peers) => peers.link(node, end).await,
             None => Ok(None),
         };
-        let attempt = match link {
-            Ok(Some(link)) => exchange(&link, request, end).await,
+        match link {
+            Ok(Some(link)) => link.room_by(end).await.map(|()| link),
             Ok(None) => {
                 let client = self.current();
-                match client.attempt(node, request, end, end).await {
-                    Attempt::NotSent(_) if client.inner.nodes.lacks_protocol(node) => {
-                        return Err(NoResponse::Unsupported);
-                    }
-                    attempt => attempt,
-                }
+                let lacks_protocol = || client.inner.nodes.lacks_protocol(node);
+                client
+                    .link(node, end)
+                    .await
+                    .map_err(|failure| if lacks_protocol() { Failure::Unsupported(node) } else { failure })
             }
-            Err(NoStream::Lost(why)) => Attempt::NotSent(why),
-            Err(_) => return Err(NoResponse::Unsupported),
-        };
-        match attempt {
-            Attempt::Response(response) => Ok(response),
-            Attempt::NotSent(why) => Err(NoResponse::NotSent(why)),
-            Attempt::MaybeSent(why) | Attempt::Unusable(why) => Err(NoResponse::MaybeSent(why)),
+            Err(NoStream::Lost(why)) => Err(Failure::NotSent(node, why)),
+            Err(_) => Err(Failure::Unsupported(node)),
         }
     }
 
     /// A client over the dialled connections, for requests to one particular node. It gives that node so long to answer.
-    #[doc(hidden)]
     pub fn client(&self, timeout: Duration) -> Client {
         self.current().with_timeout(timeout)
     }
@@ -214,25 +203,5 @@ impl Forwarder {
     /// Closes the dialled connections.
     pub async fn close(&self) {
         self.current().close().await;
-    }
-}
-
-/// One attempt on a peer's link.
-async fn exchange(link: &Link, request: &Request, end: Instant) -> Attempt {
-    if !link.is_ready() && timeout_at(end, link.room()).await.is_err() {
-        return Attempt::NotSent("takes what is sent too slowly".into());
-    }
-    let span = Span { start: Instant::now(), end };
-    if span.start >= end {
-        // Its outcome would be unknown.
-        return Attempt::NotSent("there was no time left to ask it".into());
-    }
-    let outcome = match link.call(request) {
-        Ok(mut call) => call.outcome(span).await,
-        Err(error) => return error.into(),
-    };
-    match outcome {
-        Some(outcome) => outcome.map_or_else(Attempt::from, Attempt::Response),
-        None => Attempt::MaybeSent("no reply in time".into()),
     }
 }

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
+use bytes::Bytes;
 use parking_lot::Mutex;
 use raft_core::{GroupId, NodeId, Term};
 use raft_node_api::facts::Facts;
@@ -16,8 +17,8 @@ use tokio::task::{JoinHandle, JoinSet};
 use tokio::time::{Instant, timeout, timeout_at};
 
 use crate::Client;
-use crate::link::{Link, LinkError};
-use crate::search::Attempt;
+use crate::failure::{Failure, judge};
+use crate::link::Link;
 use crate::span::Span;
 
 /// How long the first answer waits for the id, which was asked for at the same time. The client learns it later, too.
@@ -102,8 +103,8 @@ impl Founding {
 
 /// Asks a node for its status. `None` if the node does not tell this client, or does not have the first group.
 async fn ask(link: &Link, span: Span) -> Result<Option<NodeStatus>, String> {
-    let mut call = link.call(&Request::Status { group: GroupId::FIRST }).map_err(LinkError::why)?;
-    match call.outcome(span).await.ok_or("no reply in time")?.map_err(LinkError::why)? {
+    let request = Request::Status { group: GroupId::FIRST };
+    match link.ask(&request, span, span.end).await.map_err(|failure| failure.reason())? {
         Response::Done(body) => Ok(postcard::from_bytes(&body).ok()),
         Response::ShuttingDown => Err("is shutting down".to_owned()),
         _ => Ok(None),
@@ -124,21 +125,22 @@ impl Client {
     pub(crate) async fn call_unchecked(
         &self,
         founding: &Arc<Founding>,
-        (node, link): (NodeId, &Arc<Link>),
+        link: &Arc<Link>,
         request: &Request,
         span: Span,
         end: Instant,
-    ) -> Attempt {
+    ) -> Result<Bytes, Failure> {
+        let node = link.node;
         if founding.seen.lock().is_some() {
             let checked = timeout_at(span.end, self.check_founding(founding, node, link, span)).await;
             return match checked.unwrap_or_else(|_| Err("no reply in time".to_owned())) {
-                Ok(()) => self.exchange(link, request, Span { start: Instant::now(), end: span.end }, end).await,
-                Err(why) => Attempt::NotSent(why),
+                Ok(()) => judge(node, link.ask(request, Span { start: Instant::now(), end: span.end }, end).await),
+                Err(why) => Err(Failure::NotSent(node, why)),
             };
         }
         let early = self.ask_once(link, false);
-        let attempt = self.exchange(link, request, span, end).await;
-        if matches!(attempt, Attempt::Response(Response::Done(_))) {
+        let attempt = judge(node, link.ask(request, span, end).await);
+        if attempt.is_ok() {
             self.learn_founding(founding, link, early).await;
         }
         attempt

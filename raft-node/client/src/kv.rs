@@ -4,7 +4,7 @@ use bytes::Bytes;
 use raft_node_api::Consistency;
 use raft_node_api::kv::{Answer, Command, MAX_VALUE_BYTES, Query, Refusal, Reply};
 
-use crate::search::Copies;
+use crate::retry::Repeat;
 use crate::{Client, Error};
 
 /// A value and the revision of its last change.
@@ -95,7 +95,7 @@ impl Client {
         let span = self.span();
         loop {
             let ticket = session.ticket(self, span).await?;
-            let (reply, maybe_done) = self.run_write(ticket.stamp(&command), Copies::AreRecognised, span).await?;
+            let (reply, maybe_done) = self.run_write(ticket.stamp(&command), Repeat::Recognised, span).await?;
             match Reply::decode(&reply)? {
                 // `AlreadyAnswered` cannot come from this client's own session, since it still waits for this reply. So
                 // the cluster has begun anew (from one node, or a backup), and another client's session has the same

@@ -8,7 +8,7 @@ use bytes::{Bytes, BytesMut};
 use foldhash::HashMap;
 use parking_lot::{Mutex, MutexGuard};
 use quinn::{Connection, ConnectionError, RecvStream, SendStream, VarInt};
-use raft_core::GroupId;
+use raft_core::{GroupId, NodeId};
 use raft_net::{RequestStream, explain, harmless};
 use raft_node_api::protocol::{CLOSE_TOO_MANY, FrameError, FrameReader, Request, Response};
 use tokio::runtime::{self, Handle};
@@ -16,6 +16,7 @@ use tokio::sync::Notify;
 use tokio::time::{Instant, MissedTickBehavior};
 
 use crate::delivery::Callers;
+use crate::failure::Failure;
 use crate::founding::Check;
 use crate::pending::{Outcome, Pending, Waiter};
 use crate::span::Span;
@@ -31,24 +32,6 @@ const SILENT_TURNS: u32 = 5;
 /// are given up meanwhile need not be sent.
 const MAX_UNSENT_BYTES: usize = 16 << 20;
 
-/// Why a call got no response, and what that means for the request.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum LinkError {
-    /// The request has not left this program, or the node has refused the connection unread: nothing happened.
-    NotSent(String),
-    /// It may have arrived.
-    MaybeSent(String),
-    /// There is a response, of which this client can make no use.
-    Unusable(String),
-}
-
-impl LinkError {
-    pub(crate) fn why(self) -> String {
-        let (LinkError::NotSent(why) | LinkError::MaybeSent(why) | LinkError::Unusable(why)) = self;
-        why
-    }
-}
-
 /// Length of a request, in bytes, from which sending it may take longer than a node may be silent.
 const LONG: usize = 16 << 10;
 /// Datagrams received between two turns of the watchdog that show that a long request is being sent: they acknowledge
@@ -57,10 +40,12 @@ const UPLOAD: u64 = 2;
 
 /// A stream with requests in progress.
 pub(crate) struct Link {
+    /// The node at the other end.
+    pub(crate) node: NodeId,
     /// `None` on the connection between two peers, which outlasts the link. Only the link's tasks hold that one, because it
     /// keeps the node's port in use.
     own_connection: Option<Connection>,
-    state: Mutex<State>,
+    state: Mutex<Traffic>,
     /// Wakes the writer.
     work: Arc<Notify>,
     /// Wakes the requests that wait for room in `out`.
@@ -77,7 +62,7 @@ pub(crate) struct Link {
 }
 
 #[derive(Default)]
-struct State {
+struct Traffic {
     out: BytesMut,
     next_id: u64,
     /// Requests below this id were handed to the transport.
@@ -100,7 +85,7 @@ struct State {
     turned_away: Option<Instant>,
 }
 
-impl State {
+impl Traffic {
     /// Whether the node has nothing to say, so that its silence does not count. Requests that were given up count, too:
     /// otherwise a caller with less patience than the watchdog would keep it from ever noticing a dead node.
     fn is_idle(&self) -> bool {
@@ -112,21 +97,23 @@ impl Link {
     /// Opens the stream on a fresh connection. The link is given up when an answer is owed and nothing at all arrives for `silence`,
     /// or when a response has more than `max_response_bytes`.
     pub(crate) async fn open(
+        node: NodeId,
         connection: Connection,
         silence: Duration,
         max_response_bytes: usize,
     ) -> Result<Arc<Link>, String> {
         let stream = connection.open_bi().await.map_err(|e| explain(&e))?;
-        Ok(Self::start(connection, true, stream, silence, max_response_bytes))
+        Ok(Self::start(node, connection, true, stream, silence, max_response_bytes))
     }
 
     /// A link on a stream of the connection to a peer.
-    pub(crate) fn of_peer(stream: RequestStream, silence: Duration) -> Arc<Link> {
+    pub(crate) fn of_peer(node: NodeId, stream: RequestStream, silence: Duration) -> Arc<Link> {
         let RequestStream { connection, send, recv, .. } = stream;
-        Self::start(connection, false, (send, recv), silence, MAX_RESPONSE_BYTES)
+        Self::start(node, connection, false, (send, recv), silence, MAX_RESPONSE_BYTES)
     }
 
     fn start(
+        node: NodeId,
         connection: Connection,
         owns_connection: bool,
         (send, recv): (SendStream, RecvStream),
@@ -136,6 +123,7 @@ impl Link {
         let (work, room, alarm, end) = Default::default();
         let (turn, runtime) = ((silence / SILENT_TURNS).max(Duration::from_millis(1)), Handle::current().id());
         let link = Arc::new(Link {
+            node,
             own_connection: owns_connection.then(|| connection.clone()),
             state: Mutex::default(),
             work,
@@ -156,8 +144,16 @@ impl Link {
         link
     }
 
+    /// Waits for [`room`](Self::room), until `end` at most.
+    pub(crate) async fn room_by(&self, end: Instant) -> Result<(), Failure> {
+        if self.is_ready() || tokio::time::timeout_at(end, self.room()).await.is_ok() {
+            return Ok(());
+        }
+        Err(Failure::NotSent(self.node, "send buffer full".into()))
+    }
+
     /// Waits until fewer than [`MAX_UNSENT_BYTES`] wait to be sent.
-    pub(crate) async fn room(&self) {
+    async fn room(&self) {
         loop {
             let mut room = pin!(self.room.notified());
             // From here on no wake-up is missed.
@@ -175,22 +171,38 @@ impl Link {
         state.closed.is_none() && state.out.len() < MAX_UNSENT_BYTES
     }
 
-    /// Whether a response to any of the requests is arriving: the others wait behind it.
-    pub(crate) fn is_receiving(&self) -> bool {
-        self.lock().receiving
+    /// Sends a request once, and waits for the response during `span`, which begins now. While a response is arriving,
+    /// perhaps a large one over a slow link, the span is renewed, up to `end`.
+    pub(crate) async fn ask(&self, request: &Request, mut span: Span, end: Instant) -> Outcome {
+        if span.start >= end {
+            // Its outcome would be unknown.
+            return Err(Failure::NotSent(self.node, "there was no time left to ask it".into()));
+        }
+        let length = span.end.saturating_duration_since(span.start).max(self.turn);
+        let mut call = self.call(request)?;
+        loop {
+            match call.outcome(span).await {
+                Some(outcome) => return outcome,
+                // The other responses wait behind the one that is arriving.
+                None if span.end < end && self.lock().receiving => {
+                    span = Span::from_now(length);
+                    span.end = span.end.min(end);
+                }
+                None => return Err(Failure::InDoubt(self.node, "no reply in time".into())),
+            }
+        }
     }
 
-    /// Sends a request.
-    pub(crate) fn call(&self, request: &Request) -> Result<Call<'_>, LinkError> {
-        let (mut waiter, pending) = Waiter::new();
+    fn call(&self, request: &Request) -> Result<Call<'_>, Failure> {
+        let (mut waiter, pending) = Waiter::new(self.node);
         let (id, wake) = {
             let mut state = self.lock();
             if let Some(why) = &state.closed {
-                return Err(LinkError::NotSent(why.clone()));
+                return Err(Failure::NotSent(self.node, why.clone()));
             }
             let (id, before) = (state.next_id, state.out.len());
             if request.encode_to(id, &mut state.out).is_none() {
-                return Err(LinkError::NotSent("the request is longer than a frame can be".into()));
+                return Err(Failure::NotSent(self.node, "the request is longer than a frame can be".into()));
             }
             if state.out.len() - before >= LONG {
                 state.newest_long = Some(id);
@@ -246,8 +258,8 @@ impl Link {
         }
         self.end.notify_one();
         for (id, waiter) in waiting {
-            let error = if id < sent_below { LinkError::MaybeSent } else { LinkError::NotSent };
-            waiter.end(Err(error(why.to_owned())));
+            let error = if id < sent_below { Failure::InDoubt } else { Failure::NotSent };
+            waiter.end(Err(error(self.node, why.to_owned())));
         }
     }
 
@@ -384,7 +396,7 @@ impl Link {
                     };
                     if let Some(waiter) = state.waiting.remove(&id) {
                         let why = format!("it has {length} bytes, and the limit is {limit}");
-                        waiter.end(Err(LinkError::Unusable(why)));
+                        waiter.end(Err(Failure::ReplyTooLong(self.node, why)));
                     }
                 }
                 Err(error) => return Err(format!("the node sent nonsense: {error}")),
@@ -392,7 +404,7 @@ impl Link {
         }
     }
 
-    fn lock(&self) -> MutexGuard<'_, State> {
+    fn lock(&self) -> MutexGuard<'_, Traffic> {
         self.state.lock()
     }
 }
@@ -425,17 +437,17 @@ impl Drop for ResetOnDrop {
 }
 
 /// A request in progress. Dropping it abandons the request, which may be carried out all the same.
-pub(crate) struct Call<'a> {
+struct Call<'a> {
     link: &'a Link,
     id: u64,
     pending: Pending,
-    /// Whoever has ended it has taken it out of [`State::waiting`].
+    /// Whoever has ended it has taken it out of [`Traffic::waiting`].
     is_over: bool,
 }
 
 impl Call<'_> {
     /// Waits for the outcome during `span`, which begins now. After `None` it may be called again.
-    pub(crate) async fn outcome(&mut self, span: Span) -> Option<Outcome> {
+    async fn outcome(&mut self, span: Span) -> Option<Outcome> {
         let will_be_reminded = self.link.turns_within(span.end.saturating_duration_since(span.start));
         let outcome = self.pending.until(span.end, will_be_reminded).await;
         self.is_over = outcome.is_some();

@@ -11,12 +11,12 @@ use raft_net::{ClientEndpoint, Limits, TlsIdentity};
 use tokio::time::Instant;
 
 use crate::error::Error;
-use crate::failure::{Failure, Failures, Miss};
 use crate::founding::Founding;
 use crate::link::{Link, MAX_RESPONSE_BYTES};
 use crate::lookups::Lookups;
 use crate::reach::race;
 use crate::shared_task::Errand;
+use crate::unreachable::{FailedDial, FailedDials, Unreachable};
 
 /// How long a node that failed is *suspect*: it is asked only when there is no other. Followers go on naming a leader
 /// that was killed for about an election timeout; connecting to it again each time would cost a whole attempt.
@@ -67,8 +67,8 @@ struct Slot {
     /// The link, once there was one; it may be closed.
     reached: Mutex<Option<Reached>>,
     /// Locked by the request that waits for a link to be made; the other requests wait for the lock.
-    dialling: tokio::sync::Mutex<Errand<Result<Arc<Link>, Failure>>>,
-    failures: Mutex<Failures>,
+    dialling: tokio::sync::Mutex<Errand<Result<Arc<Link>, FailedDial>>>,
+    failures: Mutex<FailedDials>,
 }
 
 /// The addresses of a node. Both are tried.
@@ -94,7 +94,7 @@ struct Reached {
     begun: Instant,
     places: Vec<String>,
     /// The row of failures that it ended, and that goes on in that case.
-    before: Failures,
+    before: FailedDials,
 }
 
 impl Nodes {
@@ -224,7 +224,7 @@ impl Nodes {
     pub(crate) fn lacks_protocol(&self, node: NodeId) -> bool {
         let Some(slot) = self.lock().get(&node).cloned() else { return false };
         let places = slot.places().in_order();
-        slot.failures().refusal(&places).is_some_and(|miss| miss.lacks_protocol)
+        slot.failures().refusal(&places).is_some_and(|cause| cause.lacks_protocol)
     }
 
     /// Whether one of the node's host names is being looked up.
@@ -317,8 +317,8 @@ impl Nodes {
                 return Ok(link);
             }
             let places = slot.places().in_order();
-            if let Some(miss) = slot.failures().standing(&places, asked, Instant::now()) {
-                return Err(miss.why.clone());
+            if let Some(cause) = slot.failures().standing(&places, asked, Instant::now()) {
+                return Err(cause.why.clone());
             }
             let (begun, outcome) =
                 dialling.run(|| self.connector.clone().reach(slot.clone(), self.connector.timeout)).await;
@@ -373,7 +373,7 @@ impl Drop for Nodes {
 
 impl Connector {
     /// Makes the slot's link, which ends a suspicion and a row of failures.
-    async fn reach(self, slot: Arc<Slot>, timeout: Duration) -> Result<Arc<Link>, Failure> {
+    async fn reach(self, slot: Arc<Slot>, timeout: Duration) -> Result<Arc<Link>, FailedDial> {
         let (begun, places) = (Instant::now(), slot.places().in_order());
         let outcome = self.dial(slot.node, places.clone(), timeout).await;
         slot.was_missed.store(outcome.is_err(), Ordering::Relaxed);
@@ -385,12 +385,17 @@ impl Connector {
                 *slot.suspect_until() = None;
                 Ok(link)
             }
-            Err(miss) => Err(Failure { begun, ended: Instant::now(), places, miss }),
+            Err(cause) => Err(FailedDial { begun, ended: Instant::now(), places, cause }),
         }
     }
 
     /// Opens a link to the first of the addresses that answers, and returns both.
-    async fn dial(&self, node: NodeId, addresses: Vec<String>, timeout: Duration) -> Result<(String, Arc<Link>), Miss> {
+    async fn dial(
+        &self,
+        node: NodeId,
+        addresses: Vec<String>,
+        timeout: Duration,
+    ) -> Result<(String, Arc<Link>), Unreachable> {
         let name = addresses.join(" or ");
         let dials = addresses.into_iter().map(|address| {
             let endpoint = self.endpoint.lock().clone();
@@ -402,8 +407,13 @@ impl Connector {
             }
         });
         let dial = async {
-            let (address, connection) = race(dials).await.map_err(Miss::everywhere)?;
-            Ok((address, Link::open(connection, self.silence, self.max_response_bytes).await.map_err(Miss::refusal)?))
+            let (address, connection) = race(dials).await.map_err(Unreachable::everywhere)?;
+            Ok((
+                address,
+                Link::open(node, connection, self.silence, self.max_response_bytes)
+                    .await
+                    .map_err(Unreachable::refusal)?,
+            ))
         };
         match tokio::time::timeout(timeout, dial).await {
             Ok(outcome) => outcome,
@@ -432,7 +442,7 @@ async fn seek(slot: Weak<Slot>, connector: Connector) {
         {
             match connector.clone().reach(slot.clone(), patience).await {
                 Ok(_) => {}
-                Err(failure) if failure.miss.is_refusal => slot.failures().add(failure, rand::random()),
+                Err(failure) if failure.cause.is_refusal => slot.failures().add(failure, rand::random()),
                 // Requests have more patience, so this is no answer for them. An address that fails at once is tried no
                 // more often than a silent one.
                 Err(_) => pause = pause.max(patience.saturating_sub(begun.elapsed())),
@@ -471,13 +481,13 @@ impl Slot {
         self.places.lock()
     }
 
-    fn failures(&self) -> MutexGuard<'_, Failures> {
+    fn failures(&self) -> MutexGuard<'_, FailedDials> {
         self.failures.lock()
     }
 
     fn refusal(&self) -> Option<String> {
         let places = self.places().in_order();
-        self.failures().refusal(&places).map(|miss| miss.why.clone())
+        self.failures().refusal(&places).map(|cause| cause.why.clone())
     }
 
     fn is_suspect(&self) -> bool {
@@ -497,7 +507,7 @@ impl Slot {
         }
         let (ended, why) = link.refusal()?;
         let Reached { begun, places, mut before, .. } = reached.take()?;
-        before.add(Failure { begun, ended, places, miss: Miss::refusal(why) }, rand::random());
+        before.add(FailedDial { begun, ended, places, cause: Unreachable::refusal(why) }, rand::random());
         *self.failures() = before;
         self.was_missed.store(true, Ordering::Relaxed);
         None

@@ -18,18 +18,18 @@ pub(crate) struct PeerLinks {
     runtime: Handle,
     /// How long a peer may be silent when it owes an answer.
     silence: Duration,
-    slots: Mutex<BTreeMap<NodeId, Arc<Slot>>>,
+    slots: Mutex<BTreeMap<NodeId, Arc<PeerSlot>>>,
 }
 
 #[derive(Default)]
-struct Slot {
+struct PeerSlot {
     /// The link, once there was one; it may be closed.
     link: Mutex<Option<Arc<Link>>>,
     /// Locked by the request that opens a stream, so that a peer has only one.
     opening: tokio::sync::Mutex<()>,
 }
 
-impl Slot {
+impl PeerSlot {
     fn open_link(&self) -> Option<Arc<Link>> {
         self.link.lock().clone().filter(|link| !link.is_closed())
     }
@@ -65,13 +65,13 @@ impl PeerLinks {
             return Ok(Some(link));
         }
         let Some(connection) = self.transport.for_requests(peer) else { return Ok(None) };
-        let link = Link::of_peer(connection.open().await?, self.silence);
+        let link = Link::of_peer(peer, connection.open().await?, self.silence);
         *slot.link.lock() = Some(link.clone());
         Ok(Some(link))
     }
 
     /// Also forgets the slots that are not in use, such as those of former members.
-    fn slot(&self, peer: NodeId) -> Arc<Slot> {
+    fn slot(&self, peer: NodeId) -> Arc<PeerSlot> {
         let mut slots = self.slots.lock();
         slots.retain(|_, slot| Arc::strong_count(slot) > 1 || slot.open_link().is_some());
         slots.entry(peer).or_default().clone()

@@ -4,16 +4,17 @@
 //! cost. So a caller may wait without one at first. At its next turn the link's watchdog *reminds* those that still
 //! wait, and only they set their timers.
 
+use raft_core::NodeId;
 use raft_node_api::protocol::Response;
 use tokio::runtime;
 use tokio::sync::oneshot;
 use tokio::task::coop;
 use tokio::time::Instant;
 
-use crate::link::LinkError;
+use crate::failure::Failure;
 
 /// What became of a request.
-pub(crate) type Outcome = Result<Response, LinkError>;
+pub(crate) type Outcome = Result<Response, Failure>;
 
 enum News {
     Outcome(Outcome),
@@ -31,14 +32,18 @@ pub(crate) struct Waiter {
 
 /// The caller's end.
 pub(crate) struct Pending {
+    node: NodeId,
     news: oneshot::Receiver<News>,
     is_reminded: bool,
 }
 
 impl Waiter {
-    pub(crate) fn new() -> (Waiter, Pending) {
+    pub(crate) fn new(node: NodeId) -> (Waiter, Pending) {
         let (sender, receiver) = oneshot::channel();
-        (Waiter { news: sender, is_reminded: false, runtime: None }, Pending { news: receiver, is_reminded: false })
+        (
+            Waiter { news: sender, is_reminded: false, runtime: None },
+            Pending { node, news: receiver, is_reminded: false },
+        )
     }
 
     /// Has the caller set its timer. Only the first call does anything.
@@ -83,10 +88,10 @@ impl Pending {
         match (&mut self.news).await {
             Ok(News::Outcome(outcome)) => Some(outcome),
             Ok(News::Reminder(news)) => {
-                *self = Pending { news, is_reminded: true };
+                *self = Pending { node: self.node, news, is_reminded: true };
                 None
             }
-            Err(_) => Some(Err(LinkError::MaybeSent("the connection was dropped".into()))),
+            Err(_) => Some(Err(Failure::InDoubt(self.node, "the connection was dropped".into()))),
         }
     }
 }
@@ -104,7 +109,7 @@ mod tests {
 
     #[tokio::test]
     async fn there_is_no_timer_before_the_reminder() {
-        let (mut waiter, mut pending) = Waiter::new();
+        let (mut waiter, mut pending) = Waiter::new(NodeId(1));
         assert!(timeout(MOMENT, pending.until(Instant::now(), true)).await.is_err());
         waiter.remind();
         // The second time there is no further reminder to wait for.
@@ -126,7 +131,7 @@ mod tests {
                 for _ in 0..used {
                     coop::consume_budget().await;
                 }
-                let (mut waiter, mut pending) = Waiter::new();
+                let (mut waiter, mut pending) = Waiter::new(NodeId(1));
                 (0..reminders).for_each(|_| waiter.remind());
                 waiter.end(Ok(Response::NoGroup));
                 let outcome = pending.until(deadline, will_be_reminded).await;

@@ -8,10 +8,10 @@ use raft_net::{ClientEndpoint, DialError, explain, harmless};
 use raft_node_api::protocol::{NodeStatus, Request, Response};
 use tokio::time::timeout;
 
-use crate::failure::NO_APPLICATION_PROTOCOL;
-use crate::link::{Link, LinkError, MAX_RESPONSE_BYTES};
-use crate::printable;
+use crate::admin::printable;
+use crate::link::{Link, MAX_RESPONSE_BYTES};
 use crate::span::Span;
+use crate::unreachable::NO_APPLICATION_PROTOCOL;
 
 /// What is found at a node's address.
 #[derive(Debug)]
@@ -38,7 +38,7 @@ pub(crate) async fn probe(endpoint: &ClientEndpoint, node: NodeId, address: &str
         Ok(Err(error)) => return verdict_on(&error),
         Err(_) => return Probed::Silence,
     };
-    match status_over(connection, limit).await {
+    match status_over(node, connection, limit).await {
         Ok(status) => Probed::Status(Box::new(printable(status))),
         Err(why) => Probed::Refusal(why),
     }
@@ -65,13 +65,13 @@ fn is_refusal(error: &ConnectionError) -> bool {
     }
 }
 
-async fn status_over(connection: Connection, limit: Duration) -> Result<NodeStatus, String> {
+async fn status_over(node: NodeId, connection: Connection, limit: Duration) -> Result<NodeStatus, String> {
     const LATE: &str = "it has not answered in time";
-    let link = timeout(limit, Link::open(connection, limit, MAX_RESPONSE_BYTES)).await.map_err(|_| LATE)??;
-    let mut call = link.call(&Request::Status { group: GroupId::FIRST }).map_err(LinkError::why)?;
-    let outcome = call.outcome(Span::from_now(limit)).await;
+    let link = timeout(limit, Link::open(node, connection, limit, MAX_RESPONSE_BYTES)).await.map_err(|_| LATE)??;
+    let span = Span::from_now(limit);
+    let outcome = link.ask(&Request::Status { group: GroupId::FIRST }, span, span.end).await;
     link.close("done");
-    match outcome.ok_or(LATE)?.map_err(LinkError::why)? {
+    match outcome.map_err(|failure| failure.reason())? {
         Response::Done(body) => postcard::from_bytes(&body).map_err(|_| "its status cannot be decoded".to_owned()),
         Response::ShuttingDown => Err("it is shutting down".to_owned()),
         _ => Err("it has declined the request".to_owned()),

@@ -8,8 +8,8 @@ use raft_core::NodeId;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
+use crate::client::{Client, Inner};
 use crate::search::Search;
-use crate::{Client, Inner};
 
 /// Time after which the next attempt begins, beside those that have not succeeded yet. Connecting to a node in the same
 /// network takes a few milliseconds.

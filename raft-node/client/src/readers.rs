@@ -11,13 +11,15 @@ use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard};
 use raft_core::NodeId;
 use raft_node_api::Consistency;
-use raft_node_api::protocol::{Request, Response};
+use raft_node_api::protocol::Request;
 use rand::seq::SliceRandom;
 use tokio::time::Instant;
 
-use crate::search::{Attempt, Copies, Purpose, Search};
+use crate::client::Inner;
+use crate::retry::{Failure, Repeat, Retry, Rules, WaitsOut, next};
+use crate::search::{Purpose, Search};
 use crate::span::Span;
-use crate::{AGAIN, Client, Complaints, Error, Inner, Missing};
+use crate::{Client, Error};
 
 /// Least time from the end of one check of a node to the next.
 const BETWEEN_CHECKS: Duration = Duration::from_secs(1);
@@ -61,17 +63,9 @@ impl Drop for Unanswered<'_> {
     }
 }
 
-/// Whether another node might do better, and not just for the moment. A busy one stays in use: the leader would get all
-/// of its load.
-fn is_failure(attempt: &Attempt) -> bool {
-    match attempt {
-        Attempt::NotSent(_) | Attempt::MaybeSent(_) => true,
-        Attempt::Response(response) => matches!(
-            response,
-            Response::NotLeader { .. } | Response::NoGroup | Response::ShuttingDown | Response::Unknown
-        ),
-        Attempt::Unusable(_) => false,
-    }
+/// What follows a failed read, given time.
+fn retry_after(failure: &Failure) -> Retry {
+    next(Rules::new(Repeat::Harmless, WaitsOut::Elections), failure, 0, Duration::MAX)
 }
 
 impl Client {
@@ -82,23 +76,8 @@ impl Client {
     /// # Errors
     /// [`Error::Timeout`] when it cannot be reached or cannot answer, for lack of a leader, say; otherwise see [`Error`].
     pub async fn read_at(&self, node: NodeId, query: Bytes, consistency: Consistency) -> Result<Bytes, Error> {
-        let (span, request) = (self.span(), Request::Read { group: self.inner.group, consistency, query });
-        loop {
-            let (reason, why) = match self.repeat(node, &request, span).await {
-                Attempt::Response(Response::Done(body)) => return Ok(body),
-                Attempt::Response(Response::BadRequest(why)) => return Err(Error::BadRequest(why)),
-                Attempt::Response(Response::TooLarge { size, limit }) => return Err(Error::TooLarge { size, limit }),
-                Attempt::Unusable(why) => return Err(Error::BadAnswer(why)),
-                Attempt::Response(Response::NotLeader { .. }) => (Missing::Leader, "has no leader".to_owned()),
-                Attempt::Response(_) => (Missing::Answer, "is busy, or stopping".to_owned()),
-                Attempt::NotSent(why) | Attempt::MaybeSent(why) => (Missing::Node, why),
-            };
-            if reason == Missing::Node || span.left() <= 2 * AGAIN {
-                let nodes = Complaints([(node, why)].into());
-                return Err(Error::Timeout { waited: span.start.elapsed(), reason, nodes });
-            }
-            tokio::time::sleep(AGAIN).await;
-        }
+        let request = Request::Read { group: self.inner.group, consistency, query };
+        self.ask(node, &request, self.span(), Rules::at_one_node(Repeat::Harmless, WaitsOut::Refusals)).await
     }
 
     /// [`read`](Self::read), for a client that has readers.
@@ -111,8 +90,8 @@ impl Client {
             let attempt = self.try_reader(reader, &request, span).await;
             std::mem::forget(unanswered);
             match attempt {
-                Attempt::Response(Response::Done(body)) => return Ok(body),
-                attempt => made = Some((reader.node, attempt)),
+                Ok(body) => return Ok(body),
+                Err(failure) => made = Some((reader.node, failure)),
             }
         }
         // Boxed: the future is large and rarely needed.
@@ -136,17 +115,15 @@ impl Client {
     }
 
     /// Makes one attempt, and notes if the reader fails it.
-    async fn try_reader(&self, reader: &Reader, request: &Request, span: Span) -> Attempt {
-        let link = match self.inner.nodes.ready_link(reader.node) {
-            Some(link) => Ok(link),
-            None => Box::pin(self.wait_for_link(reader.node, self.dials_until(span))).await,
-        };
+    async fn try_reader(&self, reader: &Reader, request: &Request, span: Span) -> Result<Bytes, Failure> {
+        let link = self.link(reader.node, self.dials_until(span)).await;
         let own = Purpose::of(request).attempt_span(self, Instant::now(), span.end);
         let attempt = match link {
-            Ok(link) => self.call((reader.node, &link), request, own, span.end).await,
-            Err(why) => Attempt::NotSent(why),
+            Ok(link) => self.call(&link, request, own, span.end).await,
+            Err(failure) => Err(failure),
         };
-        if is_failure(&attempt) {
+        // A busy reader stays in use: the leader would get all of its load.
+        if attempt.as_ref().is_err_and(|failure| retry_after(failure) == Retry::Reroute) {
             reader.has_failed.store(true, Ordering::Relaxed);
             self.inner.contact.unset(reader.node);
         }
@@ -158,18 +135,17 @@ impl Client {
         &self,
         request: &Request,
         span: Span,
-        made: Option<(NodeId, Attempt)>,
+        made: Option<(NodeId, Failure)>,
     ) -> Result<Bytes, Error> {
         let asked = made.as_ref().map(|(node, _)| *node);
-        let is_busy = |attempt: &Attempt| matches!(attempt, Attempt::Response(Response::Busy { .. }));
-        let goes_on = !span.is_over() && made.as_ref().is_none_or(|(_, made)| is_failure(made) || is_busy(made));
+        let goes_on = !span.is_over() && made.as_ref().is_none_or(|(_, made)| retry_after(made) != Retry::Never);
         if goes_on && self.preferred().is_none() {
             self.contact_another(asked, self.dials_until(span)).await;
         }
         let has_another = goes_on && self.preferred().is_some_and(|node| Some(node) != asked);
         // Otherwise the attempt counts as the search's own: for the error, or for when and where to ask next.
-        let made = made.filter(|_| !has_another).map(|(node, attempt)| (node, span.start, attempt));
-        Ok(self.search(request, Search::new(request, Copies::AreHarmless, span), made).await?.0)
+        let made = made.filter(|_| !has_another).map(|(node, failure)| (node, span.start, failure));
+        Ok(self.search(request, Search::new(self, request, Repeat::Harmless, span), made).await?.0)
     }
 
     /// Looks for a contact other than `asked` and the readers that fail. By itself, a search would begin with a node that
@@ -204,7 +180,7 @@ impl Client {
         let (client, reader) = (self.clone(), reader.clone());
         tokio::spawn(async move {
             let attempt = client.try_reader(&reader, &request, span).await;
-            if consistency == Consistency::Linearizable && matches!(attempt, Attempt::Response(Response::Done(_))) {
+            if consistency == Consistency::Linearizable && attempt.is_ok() {
                 reader.has_failed.store(false, Ordering::Relaxed);
             }
             reader.is_doubted.store(false, Ordering::Relaxed);

@@ -1,19 +1,20 @@
 //! The search for the leader: one request on its way from node to node.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::pin::pin;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
 use raft_core::NodeId;
 use raft_node_api::backoff::Patience;
-use raft_node_api::protocol::{Request, Response};
+use raft_node_api::protocol::Request;
 use smallvec::SmallVec;
 use tokio::time::Instant;
 
-use crate::link::LinkError;
+use crate::retry::{Failure, Repeat, Retries, Retry, Rules, WaitsOut};
 use crate::span::Span;
-use crate::{Client, Complaints, Error, Missing};
+use crate::{Client, Complaints, Error, Missing, conditions};
 
 /// How often a node may deny that it leads, while others name it as the leader, before the client doubts that it is
 /// connected to the right one: another node may have answered under its id. Once or twice is normal, since news of an
@@ -33,56 +34,10 @@ const REFUSED_FOR: Duration = Duration::from_millis(20);
 /// How long a group that no node has is waited for. It may be about to be created.
 const TIME_TO_APPEAR: Duration = Duration::from_millis(500);
 
-/// What became of one attempt.
-pub(crate) enum Attempt {
-    Response(Response),
-    NotSent(String),
-    MaybeSent(String),
-    /// There is an answer, of which this client can make no use.
-    Unusable(String),
-}
-
-impl From<LinkError> for Attempt {
-    fn from(error: LinkError) -> Self {
-        match error {
-            LinkError::NotSent(why) => Attempt::NotSent(why),
-            LinkError::MaybeSent(why) => Attempt::MaybeSent(why),
-            LinkError::Unusable(why) => Attempt::Unusable(why),
-        }
-    }
-}
-
-/// What follows from an attempt.
-pub(crate) enum Verdict {
-    Done(Bytes),
-    Failed(Error),
-    /// The node's program cannot answer the query. That of another node may.
-    Declined(Error),
-    /// Try the next node at once.
-    Again,
-    /// Every node was tried: wait first.
-    AgainLater,
-    /// The node is busy, or the leader refuses connections: wait for this time, then try again.
-    AgainAfter(Duration),
-    /// There is no use in trying again in the time that is left.
-    GiveUp,
-}
-
-/// What a second copy of a request would do, when the first may have been carried out.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Copies {
-    /// It would take effect once more, so none is ever sent.
-    Count,
-    /// It has no effect of its own, but the caller has to know whether the first one may have had one.
-    AreRecognised,
-    /// It does nothing that anybody would notice.
-    AreHarmless,
-}
-
 /// What a request is for, as far as it matters on its way.
 #[derive(Clone, Copy)]
 pub(crate) struct Purpose {
-    /// Whether [`Response::Done`] shows that the node leads: for a write, or a change of the membership.
+    /// Whether success shows that the node leads: for a write, or a change of the membership.
     is_change: bool,
     /// Whether any member can carry it out.
     is_query: bool,
@@ -106,8 +61,8 @@ impl Purpose {
         Span { start, end: own.map_or(end, |own| own.min(end)) }
     }
 
-    /// Notes whom to ask next time, now that `node` has answered with [`Response::Done`].
-    pub(crate) fn was_served(self, client: &Client, node: NodeId) {
+    /// Notes whom to ask next time, now that `node` has served the request.
+    fn was_served(self, client: &Client, node: NodeId) {
         client.inner.contact.set(node);
         // Followers answer reads, too.
         if self.is_change {
@@ -119,10 +74,8 @@ impl Purpose {
 /// The state of one request on its way from node to node.
 pub(crate) struct Search {
     pub(crate) span: Span,
-    copies: Copies,
+    retries: Retries,
     purpose: Purpose,
-    /// Why an earlier copy may have taken effect, if one may have.
-    pub(crate) maybe_done: Option<String>,
     nodes: Complaints,
     saw_leader: bool,
     /// Whether a node that has the group has answered.
@@ -146,15 +99,21 @@ pub(crate) struct Search {
     busy: Option<Duration>,
     /// Whether the last answer was that the node does not lead.
     was_not_leader: bool,
+    /// Whether the last answer named a leader that refuses this client's connections.
+    pub(crate) is_locked_out: bool,
 }
 
 impl Search {
-    pub(crate) fn new(request: &Request, copies: Copies, span: Span) -> Self {
+    pub(crate) fn new(client: &Client, request: &Request, repeat: Repeat, span: Span) -> Self {
+        let purpose = Purpose::of(request);
+        let is_patient = client.inner.is_patient;
+        let waits_out =
+            if is_patient && repeat == Repeat::Recognised { WaitsOut::Refusals } else { WaitsOut::Elections };
+        let rules = Rules { asks_around: is_patient && purpose.is_query, ..Rules::new(repeat, waits_out) };
         Search {
             span,
-            copies,
-            purpose: Purpose::of(request),
-            maybe_done: None,
+            retries: Retries::new(rules),
+            purpose,
             nodes: Complaints::default(),
             saw_leader: false,
             saw_node: false,
@@ -169,6 +128,7 @@ impl Search {
             patience: Patience::default(),
             busy: None,
             was_not_leader: false,
+            is_locked_out: false,
         }
     }
 
@@ -181,7 +141,7 @@ impl Search {
     }
 
     /// Notes that an attempt at `node` begins at this time.
-    pub(crate) fn asks(&mut self, node: NodeId, at: Instant) {
+    fn asks(&mut self, node: NodeId, at: Instant) {
         (self.last, self.asked_at) = (Some(node), at);
         self.tries += 1;
         if !self.asked.contains(&node) {
@@ -189,146 +149,113 @@ impl Search {
         }
     }
 
-    pub(crate) fn attempt_deadline(&self, client: &Client) -> Instant {
+    fn attempt_deadline(&self, client: &Client) -> Instant {
         self.purpose.attempt_span(client, self.asked_at, self.span.end).end
     }
 
-    pub(crate) fn judge(&mut self, client: &Client, node: NodeId, attempt: Attempt) -> Verdict {
-        self.busy = match attempt {
-            Attempt::Response(Response::Busy { retry_after }) => Some(retry_after),
-            _ => None,
-        };
-        self.was_not_leader = matches!(attempt, Attempt::Response(Response::NotLeader { .. }));
+    /// Learns from a failed attempt at `node`, and asks the rule what follows.
+    pub(crate) fn after(&mut self, client: &Client, node: NodeId, failure: &Failure) -> Retry {
+        self.learn(client, node, failure);
+        let retry = self.retries.after(failure, self.spare(client, failure));
+        if retry == Retry::Reroute && failure.may_have_effect() && self.retries.doubt().is_some() {
+            client.inner.repeated.fetch_add(1, Ordering::Relaxed);
+        }
+        retry
+    }
+
+    /// Notes whom to ask next, and what to tell the caller in the end.
+    fn learn(&mut self, client: &Client, node: NodeId, failure: &Failure) {
+        self.busy = if let Failure::Busy(retry_after) = failure { Some(*retry_after) } else { None };
+        self.was_not_leader = matches!(failure, Failure::NotLeader(..));
+        self.is_locked_out = false;
         if self.busy.is_none() {
             self.patience.not_refused();
         }
-        match attempt {
-            Attempt::Response(response) => {
-                self.saw_node |= !matches!(response, Response::NoGroup);
-                self.judge_response(client, node, response)
-            }
-            Attempt::NotSent(why) if self.span.is_over() && client.inner.nodes.is_linked(node) => {
-                // The node was reached, and what it said before tells more.
-                self.saw_connection = true;
-                self.failed(client, node);
-                self.nodes.0.entry(node).or_insert(why);
-                Verdict::GiveUp
-            }
-            Attempt::NotSent(why) => {
-                self.failed(client, node);
-                self.nodes.0.insert(node, why);
-                self.again(client)
-            }
-            // The reply is too long for this client. The session tells the next attempt that the command was applied.
-            Attempt::Unusable(why) if client.inner.is_patient && self.copies == Copies::AreRecognised => {
-                self.unknown(client, node, why)
-            }
-            Attempt::Unusable(why) => Verdict::Failed(Error::BadAnswer(why)),
-            Attempt::MaybeSent(why) => {
-                self.saw_connection = true;
-                self.failed(client, node);
-                self.unknown(client, node, why)
-            }
+        let is_silent = matches!(failure, Failure::NotSent(..)) || failure.may_have_effect();
+        self.saw_node |= !is_silent && !matches!(failure, Failure::NoGroup(_));
+        let was_reached = failure.may_have_effect() || self.span.is_over() && client.inner.nodes.is_linked(node);
+        self.saw_connection |= is_silent && was_reached;
+        // If the node had no time to answer, what it said before tells more.
+        if !(is_silent && was_reached && self.span.is_over() && self.nodes.0.contains_key(&node)) {
+            self.nodes.0.insert(node, client.complaint(failure));
         }
-    }
-
-    fn judge_response(&mut self, client: &Client, node: NodeId, response: Response) -> Verdict {
-        match response {
-            Response::Done(body) => {
-                self.purpose.was_served(client, node);
-                Verdict::Done(body)
+        match failure {
+            Failure::NotSent(..) | Failure::InDoubt(..) => self.failed(client, node),
+            Failure::NotLeader(_, Some((leader, address))) if *leader != node => {
+                client.inner.nodes.learn(*leader, address.clone());
+                self.follow_hint(client, node, *leader);
             }
-            Response::NotLeader { hint: Some((leader, address)) } if leader != node => {
-                self.nodes.0.insert(node, format!("does not lead, says that node {leader} does"));
-                client.inner.nodes.learn(leader, address);
-                self.named = Some(leader);
-                if self.denials.get(&leader).is_some_and(|denials| *denials >= DENIALS) {
-                    self.denials.clear();
-                    client.inner.nodes.doubt(leader);
-                }
-                if let Some(why) = client.inner.nodes.refusal(leader) {
-                    self.nodes.0.insert(leader, why);
-                    client.inner.leader.unset(node);
-                    client.inner.contact.set(node);
-                    self.tries = 0;
-                    return Verdict::AgainAfter(Patience::after_refusal(rand::random()).min(self.span.left()));
-                }
-                if client.inner.nodes.is_suspect(leader) {
-                    // The named leader failed just now, which this node does not know yet: there will be an election.
-                    // Or it is back, and has won it.
-                    client.inner.nodes.seek(leader);
-                    client.turn_from(node);
-                } else {
-                    client.inner.leader.set(leader);
-                }
-                self.again(client)
-            }
-            Response::NotLeader { .. } => {
-                self.nodes.0.insert(node, "does not lead, and knows no leader".into());
+            Failure::NotLeader(..) => {
                 // Only right after it was named: otherwise it may yet win the election.
                 if self.named.take_if(|named| *named == node).is_some() {
                     *self.denials.entry(node).or_default() += 1;
                 }
                 client.turn_from(node);
-                self.again(client)
             }
-            Response::Busy { retry_after } => self.again_after(retry_after, node, "is busy".into()),
-            Response::Refused { later: true, why }
-                if client.inner.is_patient && self.copies == Copies::AreRecognised =>
-            {
-                self.again_after(REFUSED_FOR, node, why)
-            }
-            Response::Refused { later: false, why } if client.inner.is_patient && self.purpose.is_query => {
-                Verdict::Declined(Error::ChangeRefused { later: false, why })
-            }
-            Response::TooLarge { size, limit } => Verdict::Failed(Error::TooLarge { size, limit }),
-            Response::Refused { later, why } => Verdict::Failed(Error::ChangeRefused { later, why }),
-            Response::BadRequest(why) => Verdict::Failed(Error::BadRequest(why)),
-            Response::NoGroup => {
-                self.nodes.0.insert(node, format!("{:#} is not open there", client.group_id().name()));
-                client.turn_from(node);
+            Failure::NoGroup(_) => {
                 self.without_group.insert(node);
-                let is_nowhere = !self.saw_node && self.without_group.len() >= client.inner.nodes.count();
-                if is_nowhere && self.span.start.elapsed() >= TIME_TO_APPEAR {
-                    return Verdict::GiveUp;
-                }
-                self.again(client)
-            }
-            Response::Unknown => {
                 client.turn_from(node);
-                let why = "leadership was lost before it was committed, or the state machine has pushed no reply";
-                self.unknown(client, node, why.into())
             }
-            Response::ShuttingDown => {
-                // Perhaps only this group stops, so the node is not made suspect. If the node itself stops, its
-                // connection ends.
-                client.turn_from(node);
-                self.nodes.0.insert(node, "is shutting down".into());
-                self.again(client)
-            }
+            // Perhaps only this group stops, so the node is not made suspect. If the node itself stops, its connection ends.
+            Failure::Stopping(_) => client.turn_from(node),
+            Failure::Busy(_) | Failure::RefusedForNow(_) => self.saw_leader = true,
+            _ => {}
         }
     }
 
-    /// The same node again, which has refused the request for now.
-    fn again_after(&mut self, retry_after: Duration, node: NodeId, why: String) -> Verdict {
-        self.saw_leader = true;
-        self.nodes.0.insert(node, why);
-        self.tries = 0;
-        // The next attempt may take as long as this one, so that time cannot be spent on waiting.
-        let least = TIME_TO_ANSWER.min((self.span.end - self.span.start) / 4);
-        let left = self.span.left().saturating_sub(self.asked_at.elapsed().max(least));
-        let wait = self.patience.after_busy(retry_after, left, rand::random());
-        wait.map_or(Verdict::GiveUp, Verdict::AgainAfter)
+    /// `node` has said that `leader` leads.
+    fn follow_hint(&mut self, client: &Client, node: NodeId, leader: NodeId) {
+        self.named = Some(leader);
+        if self.denials.get(&leader).is_some_and(|denials| *denials >= DENIALS) {
+            self.denials.clear();
+            client.inner.nodes.doubt(leader);
+        }
+        if let Some(why) = client.inner.nodes.refusal(leader) {
+            self.nodes.0.insert(leader, why);
+            self.is_locked_out = true;
+            client.inner.leader.unset(node);
+            client.inner.contact.set(node);
+        } else if client.inner.nodes.is_suspect(leader) {
+            // The named leader failed just now, which this node does not know yet: there will be an election. Or it is
+            // back, and has won it.
+            client.inner.nodes.seek(leader);
+            client.turn_from(node);
+        } else {
+            client.inner.leader.set(leader);
+        }
     }
 
-    /// Turns the error of the last attempt into that of the request. If an earlier copy may have taken effect, the
-    /// outcome is unknown, whatever became of the last one.
-    pub(crate) fn after_all(&mut self, error: Error) -> Error {
-        match self.maybe_done.take() {
-            Some(why) if !matches!(error, Error::OutcomeUnknown { .. }) => {
-                Error::OutcomeUnknown { why: format!("{why}; when it was repeated: {error}") }
+    /// How long the request can wait after this `failure`.
+    fn spare(&self, client: &Client, failure: &Failure) -> Duration {
+        match failure {
+            Failure::Busy(_) | Failure::RefusedForNow(_) => {
+                // The next attempt may take as long as this one, so that time cannot be spent on waiting.
+                let least = TIME_TO_ANSWER.min((self.span.end - self.span.start) / 4);
+                self.span.left().saturating_sub(self.asked_at.elapsed().max(least))
             }
-            _ => error,
+            Failure::NoGroup(_) if !self.saw_node && self.without_group.len() >= client.inner.nodes.count() => {
+                self.span.left().min(TIME_TO_APPEAR.saturating_sub(self.span.start.elapsed()))
+            }
+            _ => self.span.left(),
+        }
+    }
+
+    /// Waits, and then stays with the node that was asked.
+    async fn stay(&mut self, client: &Client, wait: Duration) {
+        self.tries = 0;
+        tokio::time::sleep(wait).await;
+        client.keep_in_touch(self.span.end).await;
+    }
+
+    /// Chooses another node: at once, until as many attempts were made as there are nodes.
+    async fn reroute(&mut self, client: &Client) {
+        if self.is_locked_out {
+            return self.stay(client, Patience::after_refusal(rand::random()).min(self.span.left())).await;
+        }
+        let is_round_over = self.tries >= client.inner.nodes.count();
+        if is_round_over || tokio::time::timeout_at(self.span.end, client.next_contact(self)).await == Ok(false) {
+            self.pause().await;
+            client.next_contact(self).await;
         }
     }
 
@@ -341,32 +268,6 @@ impl Search {
         if !self.span.is_over() && !nodes.is_linked(node) && nodes.refusal(node).is_none() {
             nodes.suspect(node);
         }
-    }
-
-    fn unknown(&mut self, client: &Client, node: NodeId, why: String) -> Verdict {
-        let why_here = format!("node {node}: {why}");
-        let is_over = self.span.is_over();
-        if is_over {
-            // The node had no time to answer. What it said before tells more.
-            self.nodes.0.entry(node).or_insert(why);
-        } else {
-            self.nodes.0.insert(node, why);
-        }
-        match self.copies {
-            Copies::Count => return Verdict::Failed(Error::OutcomeUnknown { why: why_here }),
-            Copies::AreRecognised => {
-                // Without time left, it is not sent again.
-                client.inner.repeated.fetch_add(u64::from(!is_over), Ordering::Relaxed);
-                self.maybe_done = Some(why_here);
-            }
-            Copies::AreHarmless => {}
-        }
-        self.again(client)
-    }
-
-    /// Another node at once, until as many attempts were made as there are nodes.
-    fn again(&mut self, client: &Client) -> Verdict {
-        if self.tries < client.inner.nodes.count() { Verdict::Again } else { Verdict::AgainLater }
     }
 
     /// Whether it is best to wait until the connected nodes hear of an election, instead of dialling others.
@@ -384,8 +285,8 @@ impl Search {
     }
 
     pub(crate) fn give_up(self) -> Error {
-        if let Some(why) = self.maybe_done {
-            return Error::OutcomeUnknown { why };
+        if let Some(why) = self.retries.doubt() {
+            return Error::OutcomeUnknown { why: why.to_owned() };
         }
         let reason = if let Some(retry_after) = self.busy {
             Missing::Room { retry_after }
@@ -399,6 +300,120 @@ impl Search {
             Missing::Nodes
         };
         Error::Timeout { waited: self.span.start.elapsed(), reason, nodes: self.nodes }
+    }
+}
+
+impl Client {
+    /// Sends a request to one node after the other until it is done, has failed for good, or the time is over. If
+    /// `repeat` is [`Repeat::Recognised`] and an earlier copy may have taken effect, the second value says why.
+    pub(crate) async fn run(
+        &self,
+        request: &Request,
+        repeat: Repeat,
+        span: Span,
+    ) -> Result<(Bytes, Option<String>), Error> {
+        // Usually the first attempt is all there is to do.
+        let mut first = None;
+        if let Some(node) = self.preferred()
+            && let Some(link) = self.inner.nodes.ready_link(node)
+        {
+            let own = Purpose::of(request).attempt_span(self, Instant::now(), span.end);
+            match self.call(&link, request, own, span.end).await {
+                Ok(body) => {
+                    Purpose::of(request).was_served(self, node);
+                    return Ok((body, None));
+                }
+                Err(failure) => first = Some((node, own.start, failure)),
+            }
+        }
+        // Boxed: the future is large and rarely needed.
+        Box::pin(self.search(request, Search::new(self, request, repeat, span), first)).await
+    }
+
+    /// The rest of [`run`](Self::run). `made` is an attempt that was made already: at which node, when, and why it
+    /// has failed.
+    pub(crate) async fn search(
+        &self,
+        request: &Request,
+        search: Search,
+        made: Option<(NodeId, Instant, Failure)>,
+    ) -> Result<(Bytes, Option<String>), Error> {
+        let due = conditions::due(search.span);
+        let mut asking = pin!(self.ask_in_turn(request, search, made));
+        if let Ok(outcome) = tokio::time::timeout_at(due, &mut asking).await {
+            return outcome;
+        }
+        self.ask_for_conditions();
+        asking.await.map_err(|error| self.inner.conditions.explain(error))
+    }
+
+    async fn ask_in_turn(
+        &self,
+        request: &Request,
+        mut search: Search,
+        mut made: Option<(NodeId, Instant, Failure)>,
+    ) -> Result<(Bytes, Option<String>), Error> {
+        let span = search.span;
+        if made.is_none() {
+            self.keep_in_touch(span.end).await;
+        }
+        loop {
+            let doubt = search.retries.doubt().map(str::to_owned);
+            let (node, failure) = if let Some((node, at, failure)) = made.take() {
+                search.asks(node, at);
+                (node, failure)
+            } else {
+                let node = search.next_node(self);
+                match self.attempt(node, request, search.attempt_deadline(self), span.end).await {
+                    Ok(body) => {
+                        search.purpose.was_served(self, node);
+                        return Ok((body, doubt));
+                    }
+                    Err(failure) => (node, failure),
+                }
+            };
+            match search.after(self, node, &failure) {
+                Retry::Never => {
+                    let error = Error::of(failure);
+                    // If an earlier copy may have taken effect, the outcome is unknown, whatever became of the last one.
+                    let unknown = doubt.map(|why| format!("{why}; when it was repeated: {error}"));
+                    return Err(unknown.map_or(error, |why| Error::OutcomeUnknown { why }));
+                }
+                Retry::OutOfTime => return Err(search.give_up()),
+                Retry::AskAround => {
+                    let outcome = self.ask_around(request, node, span).await.unwrap_or(Err(failure));
+                    return Ok((outcome.map_err(Error::of)?, None));
+                }
+                Retry::Reroute => search.reroute(self).await,
+                Retry::After(told) => {
+                    let told = if search.busy.is_some() { told } else { REFUSED_FOR };
+                    let spare = search.spare(self, &failure);
+                    let wait = search.patience.after_busy(told, spare, rand::random());
+                    search.stay(self, wait.unwrap_or(spare)).await;
+                }
+            }
+            if span.is_over() {
+                return Err(search.give_up());
+            }
+        }
+    }
+
+    /// Offers a query that one node has `declined` to each other node in turn. `None` if no node takes it up.
+    async fn ask_around(&self, query: &Request, declined: NodeId, span: Span) -> Option<Result<Bytes, Failure>> {
+        let nodes = &self.inner.nodes;
+        let mut others = nodes.in_turn(Some(declined));
+        others.retain(|node| *node != declined);
+        others.sort_by_cached_key(|node| !nodes.is_linked(*node));
+        for node in others {
+            let rules = Rules { max_in_doubt: 1, ..Rules::at_one_node(Repeat::Harmless, WaitsOut::Overload) };
+            let outcome = self.persist(node, query, span, rules).await.map_err(|given_up| given_up.failure);
+            if matches!(outcome, Ok(_) | Err(Failure::BadRequest(_))) {
+                self.turn_from(declined);
+                self.inner.contact.set(node);
+                return Some(outcome);
+            }
+        }
+        None
     }
 }
 
@@ -425,7 +440,7 @@ pub(crate) mod tests {
     async fn an_attempt_may_take_as_long_as_the_request() {
         let client = client(Duration::MAX);
         let read = Request::Read { group: GroupId::FIRST, consistency: Consistency::Stale, query: Bytes::new() };
-        let search = Search::new(&read, Copies::AreHarmless, Span::from_now(Duration::from_secs(5)));
+        let search = Search::new(&client, &read, Repeat::Harmless, Span::from_now(Duration::from_secs(5)));
         assert_eq!(search.attempt_deadline(&client), search.span.end);
     }
 
@@ -435,9 +450,9 @@ pub(crate) mod tests {
         let write = Request::Write { group: GroupId::FIRST, command: Bytes::new() };
         let hour = Duration::from_hours(1);
         for (told, is_given_up) in [(hour / 2, false), (hour.saturating_sub(TIME_TO_ANSWER / 2), true)] {
-            let mut search = Search::new(&write, Copies::AreRecognised, Span::from_now(hour));
-            let verdict = search.judge(&client, NODE, Attempt::Response(Response::Busy { retry_after: told }));
-            assert_eq!(matches!(verdict, Verdict::GiveUp), is_given_up, "{told:?}");
+            let mut search = Search::new(&client, &write, Repeat::Recognised, Span::from_now(hour));
+            let retry = search.after(&client, NODE, &Failure::Busy(told));
+            assert_eq!(retry == Retry::OutOfTime, is_given_up, "{told:?}");
         }
     }
 
@@ -446,8 +461,8 @@ pub(crate) mod tests {
         let client = client(Duration::from_secs(1));
         let write = Request::Write { group: GroupId::FIRST, command: Bytes::new() };
         for (left, repeated) in [(Duration::ZERO, 0), (Duration::from_hours(1), 1)] {
-            let mut search = Search::new(&write, Copies::AreRecognised, Span::from_now(left));
-            search.judge(&client, NODE, Attempt::MaybeSent("no reply in time".into()));
+            let mut search = Search::new(&client, &write, Repeat::Recognised, Span::from_now(left));
+            search.after(&client, NODE, &Failure::InDoubt(NODE, "no reply in time".into()));
             assert_eq!(client.repeated(), repeated, "{left:?}");
         }
     }

@@ -12,7 +12,7 @@ use raft_node_api::kv::{Command, MAX_SESSION_REPLIES, Reply};
 use raft_node_api::sessions::{self, first_serial};
 use tokio::sync::{Semaphore, SemaphorePermit};
 
-use crate::search::Copies;
+use crate::retry::Repeat;
 use crate::shared_task::Errand;
 use crate::span::Span;
 use crate::{Client, Complaints, Error, Missing};
@@ -153,7 +153,7 @@ impl Session {
 async fn register(client: &Client, span: Span) -> Result<u64, Error> {
     // If a copy that is thought lost arrives all the same, the session that it opens is never used, and gives way to
     // others one day.
-    let (reply, _) = client.run_write(Command::Register.encode(), Copies::AreHarmless, span).await?;
+    let (reply, _) = client.run_write(Command::Register.encode(), Repeat::Harmless, span).await?;
     match Reply::decode(&reply)? {
         Reply::Registered { session } => Ok(session),
         other => Err(Error::BadAnswer(format!("an unexpected reply: {other:?}"))),

@@ -1,7 +1,7 @@
 //! Why a call has failed.
 
 use raft_core::LogIndex;
-use raft_node_client::miss::{GivenUp, Miss};
+use raft_node_client::retry::{Failure, GivenUp};
 use raft_node_client::{Error, NotFound};
 
 /// Why a call of a `Replica` or a `Remote` has failed. What can be retried safely has been retried already.
@@ -83,8 +83,8 @@ impl ReplicaError {
 
 impl From<GivenUp> for ReplicaError {
     fn from(given_up: GivenUp) -> Self {
-        let error = match given_up.miss {
-            Miss::Stopped => ReplicaError::Stopped,
+        let error = match given_up.failure {
+            Failure::Stopped => ReplicaError::Stopped,
             _ if given_up.is_out_of_time => ReplicaError::Unavailable(given_up.to_string()),
             _ => ReplicaError::Refused(given_up.to_string()),
         };
@@ -93,7 +93,7 @@ impl From<GivenUp> for ReplicaError {
 }
 
 impl From<NotFound> for ReplicaError {
-    fn from(NotFound { why, is_final }: NotFound) -> Self {
+    fn from(NotFound { why, is_final, .. }: NotFound) -> Self {
         if is_final { ReplicaError::Refused(why) } else { ReplicaError::Unavailable(why) }
     }
 }

@@ -5,6 +5,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use raft_node_api::sessions::{Refused, SessionAnswer, first_serial};
+use raft_node_client::retry::Repeat;
 use raft_node_client::{Client, Error};
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep, timeout_at};
@@ -58,7 +59,8 @@ impl Pool {
             };
             let mut lease = Lease { pool: self, place: Some(Place { serial: last.serial + 1, ..last }) };
             let body = Submission { place: lease.place, command }.encode();
-            let (answer, doubt) = client.write_in_session(body, end).await.map_err(ReplicaError::of_write)?;
+            let (answer, doubt) =
+                client.write_until(body, Repeat::Recognised, end).await.map_err(ReplicaError::of_write)?;
             let refusal = match SessionAnswer::decode(&answer) {
                 Some(SessionAnswer::Reply(reply)) => return Ok(answer.slice_ref(reply)),
                 Some(SessionAnswer::Refused(Refused::ReplyTooLong)) => {
@@ -82,8 +84,8 @@ impl Pool {
         let body = Submission { place: None, command }.encode();
         let mut refusal = None;
         let answer = loop {
-            match client.write_harmless(body.clone(), end).await {
-                Ok(answer) => break answer,
+            match client.write_until(body.clone(), Repeat::Harmless, end).await {
+                Ok((answer, _)) => break answer,
                 Err(Error::ChangeRefused { later: true, why }) => refusal = Some(why),
                 Err(error @ Error::Timeout { .. }) => {
                     return Err(ReplicaError::Unavailable(refusal.unwrap_or_else(|| error.to_string())));

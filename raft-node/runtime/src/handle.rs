@@ -14,9 +14,11 @@ use raft_net::Reports;
 use raft_net::founding::Foundings;
 use raft_node_api::backoff::Patience;
 use raft_node_api::joining::Goal;
+use raft_node_api::protocol::Response;
 use raft_node_api::protocol::{Member, may_pass};
 use raft_node_api::sessions::{Route, has_expired};
 use raft_node_api::{Consistency, MemberInfo, StateMachine};
+use raft_node_client::retry::{Repeat, Retries, Retry, Rules, WaitsOut, judge};
 use raft_node_client::{Dialler, Forwarder};
 use tokio::sync::{oneshot, watch};
 
@@ -446,22 +448,27 @@ impl Route for Raft {
     async fn send(&self, command: Bytes) -> Result<Bytes, RequestError> {
         /// The time that is left, for the backoff: in practice no limit. A caller with less time drops the future.
         const LONG: Duration = Duration::from_hours(24);
-        let (mut patience, mut maybe_done) = (Patience::default(), false);
+        // After an unknown outcome, a second copy finds out whether the node still leads. If its outcome is unknown too, an
+        // election does not explain that, and the caller is told.
+        let mut retries = Retries::new(Rules::at_one_node(Repeat::Recognised, WaitsOut::Overload));
+        let mut patience = Patience::default();
         loop {
-            match self.propose(command.clone()).await {
+            let is_in_doubt = retries.doubt().is_some();
+            let error = match self.propose(command.clone()).await {
                 // The session has expired, so nobody knows whether the first copy was carried out.
-                Ok(applied) if maybe_done && has_expired(&applied.reply) => return Err(RequestError::OutcomeUnknown),
+                Ok(applied) if is_in_doubt && has_expired(&applied.reply) => return Err(RequestError::OutcomeUnknown),
                 Ok(applied) => return Ok(applied.reply),
-                // Proposes a second copy: if the node no longer leads, the next error says so. If its outcome is
-                // unknown, too, an election does not explain that, and the caller is told.
-                Err(RequestError::OutcomeUnknown) if !maybe_done => maybe_done = true,
-                Err(RequestError::Busy { retry_after }) => {
-                    let wait = patience.after_busy(retry_after, LONG, rand::random());
-                    tokio::time::sleep(wait.unwrap_or(retry_after)).await;
+                Err(error) => error,
+            };
+            let failure = judge(self.id(), Ok(Response::from_error(&error, |_| None))).err();
+            match failure.map(|failure| retries.after(&failure, LONG)) {
+                Some(Retry::Reroute) => {}
+                Some(Retry::After(told)) => {
+                    tokio::time::sleep(patience.after_busy(told, LONG, rand::random()).unwrap_or(told)).await;
                 }
                 // Nothing came of this copy; but an earlier one may be committed yet.
-                Err(_) if maybe_done => return Err(RequestError::OutcomeUnknown),
-                Err(error) => return Err(error),
+                _ if is_in_doubt => return Err(RequestError::OutcomeUnknown),
+                _ => return Err(error),
             }
         }
     }

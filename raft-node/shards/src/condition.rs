@@ -16,8 +16,7 @@ use parking_lot::Mutex;
 use raft_core::{GroupId, LogId, NodeId};
 use raft_node_api::protocol::{Request, Response};
 use raft_node_api::{Consistency, ShardId};
-use raft_node_client::miss::Miss;
-use raft_node_client::miss::judge;
+use raft_node_client::retry::{Failure, judge};
 use raft_node_replica::Replicated;
 use raft_node_runtime::cluster::trouble::FailureKind;
 use serde::{Deserialize, Serialize};
@@ -97,8 +96,8 @@ impl<A: Replicated> Host<A> {
     }
 
     /// Asks another `node` once, also for the log of its stopped copy of a `group`.
-    pub(crate) async fn condition_of(&self, node: NodeId, group: Option<GroupId>) -> Result<Condition, Miss> {
-        let group = postcard::to_vec(&group).map_err(|error| Miss::NotSent(node, error.to_string()))?;
+    pub(crate) async fn condition_of(&self, node: NodeId, group: Option<GroupId>) -> Result<Condition, Failure> {
+        let group = postcard::to_vec(&group).map_err(|error| Failure::NotSent(node, error.to_string()))?;
         let query = [&TAG[..], &group].concat().into();
         let request = Request::Read { group: GroupId::FIRST, consistency: Consistency::Stale, query };
         let asked = self.groups.home_router().forwarder.ask(node, &request, Instant::now() + ANSWER_WITHIN);
@@ -106,7 +105,8 @@ impl<A: Replicated> Host<A> {
         if answer.is_empty() {
             return Ok(Condition::unknown());
         }
-        postcard::from_bytes(&answer).map_err(|_| Miss::Refused(format!("the answer of node {node} cannot be decoded")))
+        postcard::from_bytes(&answer)
+            .map_err(|_| Failure::Refused(format!("the answer of node {node} cannot be decoded")))
     }
 }
 

@@ -43,7 +43,7 @@ use parking_lot::Mutex;
 use raft_core::NodeId;
 use raft_node_api::{Consistency, protocol};
 use raft_node_client::Forwarder;
-use raft_node_client::miss::Miss;
+use raft_node_client::retry;
 use raft_node_runtime::Raft;
 use raft_node_runtime::backups::Backups;
 use raft_node_runtime::cluster::route::{Attempts, LONGEST_PAUSE, Policy, Proposer, Repeat, Router};
@@ -105,19 +105,20 @@ impl From<AuthFailure> for Error {
 }
 
 impl Error {
-    /// For a request whose last attempt has ended with `miss`.
-    fn of(miss: Miss) -> Self {
-        match miss {
-            Miss::NoLeader | Miss::NotLeader(_) | Miss::Stopping(_) | Miss::Unconfirmed => Error::NoLeader,
-            Miss::NotSent(..) | Miss::Unsupported(_) => Error::Unreachable(miss.to_string()),
-            // This node was removed. With this error, clients try another.
-            Miss::BadRequest(_) => Error::NoLeader,
-            Miss::Unanswered | Miss::InDoubt(_) => Error::TimedOut,
-            Miss::Busy(_) => Error::Busy,
-            Miss::RefusedForNow(_) => Error::NoSpace,
-            Miss::Refused(why) => Error::Rejected(why),
-            Miss::TooLarge { .. } => Failure::TooLarge.into(),
-            Miss::Stopped => Error::Stopped,
+    /// For a request whose last attempt has ended with `failure`.
+    fn of(failure: retry::Failure) -> Self {
+        match failure {
+            retry::Failure::NotSent(..) | retry::Failure::Unsupported(_) => Error::Unreachable(failure.to_string()),
+            retry::Failure::Unanswered | retry::Failure::InDoubt(..) | retry::Failure::ReplyTooLong(..) => {
+                Error::TimedOut
+            }
+            retry::Failure::Busy(_) => Error::Busy,
+            retry::Failure::RefusedForNow(_) => Error::NoSpace,
+            retry::Failure::Refused(why) => Error::Rejected(why),
+            retry::Failure::TooLarge { .. } => Failure::TooLarge.into(),
+            retry::Failure::Stopped => Error::Stopped,
+            // Also for a bad request, which means that this node was removed. With this error, clients try another.
+            _ => Error::NoLeader,
         }
     }
 
@@ -297,7 +298,7 @@ impl KvService {
         let _pending = Pending(&self.proposals.pending);
         let reply = attempts.at_leader(&request, &here).await.map_err(|given_up| {
             self.proposals.failed.fetch_add(1, Relaxed);
-            Error::of(given_up.miss)
+            Error::of(given_up.failure)
         })?;
         let response: commands::Response<T> = commands::decode(&reply)?;
         self.answered.fetch_max(response.index, Relaxed);
@@ -348,7 +349,7 @@ impl KvService {
             consistency,
             query: self.wrap(caller, commands::encode(query)),
         };
-        let answer = attempts.at_leader(&request, self.raft()).await.map_err(|given_up| Error::of(given_up.miss))?;
+        let answer = attempts.at_leader(&request, self.raft()).await.map_err(|given_up| Error::of(given_up.failure))?;
         done(commands::decode(&answer)?)
     }
 
@@ -423,13 +424,13 @@ impl KvService {
                 .begin(Repeat::Never)
                 .at_leader(&request, self.raft())
                 .await
-                .map_err(|given_up| given_up.miss)
+                .map_err(|given_up| given_up.failure)
             {
                 Ok(_) => return Ok(()),
-                Err(Miss::RefusedForNow(_)) if Instant::now() < end => sleep(LONGEST_PAUSE).await,
-                Err(Miss::RefusedForNow(why)) => return Err(Error::NotYet(why)),
-                Err(Miss::BadRequest(why)) => return Err(Error::Rejected(why)),
-                Err(miss) => return Err(Error::of(miss)),
+                Err(retry::Failure::RefusedForNow(_)) if Instant::now() < end => sleep(LONGEST_PAUSE).await,
+                Err(retry::Failure::RefusedForNow(why)) => return Err(Error::NotYet(why)),
+                Err(retry::Failure::BadRequest(why)) => return Err(Error::Rejected(why)),
+                Err(failure) => return Err(Error::of(failure)),
             }
         }
     }
@@ -469,7 +470,7 @@ impl KvService {
                 return Ok(self.progress());
             }
             let is_coming = phase == Phase::Prepared || *self.is_switching.borrow();
-            if !is_coming || !attempts.pause(Duration::ZERO).await {
+            if !is_coming || attempts.after(retry::Failure::Unconfirmed).await.is_err() {
                 return Err(Failure::Off.into());
             }
         }
@@ -483,7 +484,7 @@ impl KvService {
         attempts: &Attempts<'_>,
     ) -> Result<Done<T>, Error> {
         let answer = attempts.aside().read(self.wrap(caller, commands::encode(query)), consistency).await;
-        let answer = answer.map_err(|given_up| Error::of(given_up.miss))?;
+        let answer = answer.map_err(|given_up| Error::of(given_up.failure))?;
         if consistency == Consistency::Linearizable && !self.has_caught_up.load(Relaxed) {
             self.has_caught_up.store(true, Relaxed);
         }
@@ -517,7 +518,7 @@ mod tests {
 
     #[test]
     fn a_leader_that_cannot_be_reached_is_named_with_the_cause() {
-        let error = Error::of(Miss::NotSent(NodeId(2), "its name is not known".to_owned()));
+        let error = Error::of(retry::Failure::NotSent(NodeId(2), "its name is not known".to_owned()));
         assert_eq!(error.to_string(), "cannot forward to the leader: node 2: its name is not known");
         assert!(error.is_passing());
     }

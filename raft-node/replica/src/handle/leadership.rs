@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use raft_core::{Role, Term};
-use raft_node_client::miss::Miss;
+use raft_node_client::retry::Failure;
 use raft_node_runtime::cluster::route::{Attempts, Repeat};
 use raft_node_runtime::{Raft, RequestError};
 use tokio::time::{sleep, timeout_at};
@@ -105,22 +105,22 @@ impl<A: Replicated> Leadership<A> {
                 if status.role != Role::Leader || status.current_term != self.term {
                     return Err(ReplicaError::NotLeader);
                 }
-                attempts.after(Miss::RefusedForNow(Unheard.to_string())).await?;
+                attempts.after(Failure::RefusedForNow(Unheard.to_string())).await?;
                 continue;
             };
             let outcome = timeout_at(attempts.end, raft.propose_in(self.term, entry)).await;
-            let miss = match outcome {
+            let failure = match outcome {
                 Ok(Ok(applied)) => return Ok(applied.reply),
                 Ok(Err(RequestError::NotLeader { .. })) => return Err(ReplicaError::NotLeader),
-                Ok(Err(RequestError::Busy { retry_after })) => Miss::Busy(retry_after),
-                Ok(Err(RequestError::ShuttingDown)) => Miss::Stopped,
+                Ok(Err(RequestError::Busy { retry_after })) => Failure::Busy(retry_after),
+                Ok(Err(RequestError::ShuttingDown)) => Failure::Stopped,
                 Ok(Err(RequestError::OutcomeUnknown)) => {
                     return Err(ReplicaError::OutcomeUnknown("this node has ceased to lead".to_owned()));
                 }
-                Ok(Err(error)) => Miss::Refused(error.to_string()),
+                Ok(Err(error)) => Failure::Refused(error.to_string()),
                 Err(_) => return Err(ReplicaError::OutcomeUnknown("it was not committed in time".to_owned())),
             };
-            attempts.after(miss).await?;
+            attempts.after(failure).await?;
         }
     }
 

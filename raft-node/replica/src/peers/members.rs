@@ -10,7 +10,7 @@ use raft_node_api::joining::{self, Conflict, Goal, Step};
 use raft_node_api::protocol::{Member, NodeStatus, Request};
 use raft_node_api::{MemberInfo, ShardId};
 use raft_node_client::Forwarder;
-use raft_node_client::miss::Miss;
+use raft_node_client::retry::Failure;
 use raft_node_runtime::cluster::address::parse_peer_address;
 use raft_node_runtime::cluster::members::{Known, Obstacle, Verdict, judge};
 use raft_node_runtime::cluster::route::{Attempts, Repeat, Router};
@@ -227,8 +227,8 @@ async fn change(router: &Router, step: &Step) -> Result<(), ReplicaError> {
     let mut attempts = router.begin(Repeat::Recognised);
     let request = Request::Member { group: router.raft.group(), change: Box::new(step.change.clone()) };
     loop {
-        let Err(miss) = attempts.ask_leader(&request, &router.raft).await else { return Ok(()) };
-        if let Err(given_up) = attempts.after(miss).await {
+        let Err(failure) = attempts.ask_leader(&request, &router.raft).await else { return Ok(()) };
+        if let Err(given_up) = attempts.after(failure).await {
             let was_made = !given_up.is_out_of_time && settled(attempts.aside()).await.is_ok_and(|now| is_done(&now));
             return if was_made { Ok(()) } else { Err(given_up.into()) };
         }
@@ -248,7 +248,7 @@ pub(crate) async fn settled(mut attempts: Attempts<'_>) -> Result<Status, Replic
         if !status.membership.is_joint() && status.membership_index <= status.commit_index {
             return Ok(status);
         }
-        attempts.after(Miss::RefusedForNow("another change of the membership is under way".to_owned())).await?;
+        attempts.after(Failure::RefusedForNow("another change of the membership is under way".to_owned())).await?;
     }
 }
 
@@ -272,7 +272,7 @@ impl<'a> Newcomer<'a> {
         Ok(Newcomer { router, id, forwarder })
     }
 
-    async fn fetch(&self, end: Instant) -> Result<NodeStatus, Miss> {
+    async fn fetch(&self, end: Instant) -> Result<NodeStatus, Failure> {
         status::fetch_group(&self.forwarder, self.id, self.router.raft.group(), end).await
     }
 
@@ -281,7 +281,7 @@ impl<'a> Newcomer<'a> {
         loop {
             match self.fetch(attempts.end).await {
                 Ok(status) => return Ok(status),
-                Err(miss) => attempts.after(miss).await?,
+                Err(failure) => attempts.after(failure).await?,
             }
         }
     }

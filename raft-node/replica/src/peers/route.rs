@@ -5,7 +5,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use raft_core::NodeId;
 use raft_node_api::Consistency;
-use raft_node_client::miss::Miss;
+use raft_node_client::retry::Failure;
 use raft_node_runtime::cluster::route::{Attempts, Policy};
 
 use crate::error::ReplicaError;
@@ -22,7 +22,7 @@ pub(crate) async fn catch_up(attempts: &mut Attempts<'_>) -> Result<NodeId, Repl
         let leader = *attempts.router.raft.leader().borrow();
         match leader {
             Some(leader) => return Ok(leader),
-            None => attempts.after(Miss::NoLeader).await?,
+            None => attempts.after(Failure::NoLeader).await?,
         }
     }
 }

@@ -38,7 +38,7 @@ pub(crate) async fn status_in(router: &Router, group: GroupId, node: NodeId) -> 
     loop {
         match status::fetch_group(&router.forwarder, node, group, attempts.end).await {
             Ok(found) => return Ok(found),
-            Err(miss) => attempts.after(miss).await.map_err(|given_up| given_up.miss.to_string())?,
+            Err(failure) => attempts.after(failure).await.map_err(|given_up| given_up.failure.to_string())?,
         }
     }
 }

@@ -14,7 +14,7 @@ use parking_lot::Mutex;
 use raft_node_api::facts::names::{APP_CLOCK, APP_TIME};
 use raft_node_api::protocol::{Request, Response};
 use raft_node_api::sessions::{Route, command_of};
-use raft_node_client::miss::Miss;
+use raft_node_client::retry::Failure;
 use raft_node_runtime::cluster::route::{Attempts, Proposer};
 use tokio::sync::{Notify, watch};
 use tokio::time::timeout_at;
@@ -234,9 +234,9 @@ impl Clock {
 pub(crate) struct Stamping<'a>(pub(crate) &'a Attempts<'a>, pub(crate) &'a Clock);
 
 impl Route for Stamping<'_> {
-    type Error = Miss;
+    type Error = Failure;
 
-    async fn send(&self, mut command: Bytes) -> Result<Bytes, Miss> {
+    async fn send(&self, mut command: Bytes) -> Result<Bytes, Failure> {
         let Stamping(attempts, clock) = self;
         if clock.stamps() {
             // A follower needs no time: its stamp only tells the leader that the time is on.

@@ -7,7 +7,7 @@ use std::time::{Duration, SystemTime};
 use futures_util::FutureExt as _;
 use futures_util::future::select_ok;
 use raft_core::{GroupId, NodeId};
-use raft_node_client::miss::Miss;
+use raft_node_client::retry::Failure;
 use raft_node_runtime::cluster::route::Repeat;
 
 use super::{TestCluster, TestError, Tested};
@@ -66,7 +66,7 @@ impl<A: Tested> TestCluster<A> {
                 match timekeeper::tick(&leader.router.raft, &leader.shared.clock).await {
                     Ok(()) => return Ok(()),
                     Err(NoTick::Unheard(why)) => {
-                        attempts.after(Miss::RefusedForNow(why.to_string())).await.map_err(ReplicaError::from)?;
+                        attempts.after(Failure::RefusedForNow(why.to_string())).await.map_err(ReplicaError::from)?;
                     }
                     Err(NoTick::Request(_)) => break,
                 }

@@ -1,4 +1,4 @@
-//! The way to the leader, which may be this node, and when a request that has failed is tried again.
+//! A node's way to the leader, which may be the node itself.
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::OnceLock;
@@ -9,8 +9,8 @@ use raft_core::NodeId;
 use raft_node_api::protocol::{Request, Response};
 use raft_node_api::sessions::Route;
 use raft_node_api::{Consistency, RequestError};
-pub use raft_node_client::miss::GivenUp;
-use raft_node_client::miss::{Miss, judge};
+use raft_node_client::retry::{Failure, Retries, Retry, Rules, WaitsOut, judge};
+pub use raft_node_client::retry::{GivenUp, Repeat};
 use raft_node_client::{Dialler, Forwarder};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout_at};
@@ -29,19 +29,8 @@ pub struct Policy {
     pub timeout: Duration,
     /// How long a node that has ceased to lead may take to say what became of a request.
     pub last_answer: Duration,
-    /// Whether a request is tried again after [`Miss::RefusedForNow`].
+    /// Whether a request is tried again after [`Failure::RefusedForNow`].
     pub waits_out_refusals: bool,
-}
-
-/// What a second copy of a request would do. That decides what follows an attempt whose outcome is in doubt.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Repeat {
-    /// It would count twice, so the request ends.
-    Never,
-    /// It is recognised, for example by its session. The request is repeated, and the doubt remembered.
-    Recognised,
-    /// The effect does not matter, as with a read. The request is repeated, and the doubt forgotten.
-    Harmless,
 }
 
 /// How the leader takes a command from its own node.
@@ -57,9 +46,9 @@ impl Proposer for Raft {
 
 /// Makes one attempt. The session decides what is sent again.
 impl Route for Attempts<'_> {
-    type Error = Miss;
+    type Error = Failure;
 
-    async fn send(&self, command: Bytes) -> Result<Bytes, Miss> {
+    async fn send(&self, command: Bytes) -> Result<Bytes, Failure> {
         let raft = &self.router.raft;
         self.ask_leader(&Request::Write { group: raft.group(), command }, raft).await
     }
@@ -97,7 +86,9 @@ impl Router {
 
     /// Begins a request, whose timeout runs from now.
     pub fn begin(&self, repeat: Repeat) -> Attempts<'_> {
-        Attempts { router: self, end: Instant::now() + self.policy.timeout, repeat, pause: FIRST_PAUSE, doubt: None }
+        let waits_out = if self.policy.waits_out_refusals { WaitsOut::Refusals } else { WaitsOut::Elections };
+        let retries = Retries::new(Rules::new(repeat, waits_out));
+        Attempts { router: self, end: Instant::now() + self.policy.timeout, retries, pause: FIRST_PAUSE }
     }
 
     /// Keeps the forwarder's addresses up to date until the node stops, and then closes the forwarder.
@@ -129,21 +120,20 @@ fn from_this_host(listen: SocketAddr) -> SocketAddr {
 pub struct Attempts<'a> {
     pub router: &'a Router,
     pub end: Instant,
-    repeat: Repeat,
+    pub retries: Retries,
     pause: Duration,
-    doubt: Option<String>,
 }
 
 impl Attempts<'_> {
     /// Attempts with the same deadline, for a step whose effect does not concern the caller.
     #[must_use]
     pub fn aside(&self) -> Self {
-        Attempts { repeat: Repeat::Harmless, pause: FIRST_PAUSE, doubt: None, ..*self }
+        Attempts { end: self.end, ..self.router.begin(Repeat::Harmless) }
     }
 
     /// Why an earlier attempt may have an effect, if one may.
     pub fn doubt(&self) -> Option<&str> {
-        self.doubt.as_deref()
+        self.retries.doubt()
     }
 
     /// Has the leader carry out a command, a query or a change of the membership.
@@ -151,7 +141,7 @@ impl Attempts<'_> {
         loop {
             match self.ask_leader(request, here).await {
                 Ok(reply) => return Ok(reply),
-                Err(miss) => self.after(miss).await?,
+                Err(failure) => self.after(failure).await?,
             }
         }
     }
@@ -159,54 +149,35 @@ impl Attempts<'_> {
     /// Has this node answer a query.
     pub async fn read(&mut self, query: Bytes, consistency: Consistency) -> Result<Bytes, GivenUp> {
         loop {
-            let miss = match timeout_at(self.end, self.router.raft.read(query.clone(), consistency)).await {
+            let failure = match timeout_at(self.end, self.router.raft.read(query.clone(), consistency)).await {
                 Ok(Ok(answer)) => return Ok(answer),
-                Ok(Err(RequestError::ShuttingDown)) => Miss::Stopped,
-                Ok(Err(RequestError::Busy { retry_after })) => Miss::Busy(retry_after),
-                Ok(Err(_)) => Miss::Unconfirmed,
-                Err(_) => Miss::Unanswered,
+                Ok(Err(RequestError::ShuttingDown)) => Failure::Stopped,
+                Ok(Err(RequestError::Busy { retry_after })) => Failure::Busy(retry_after),
+                Ok(Err(_)) => Failure::Unconfirmed,
+                Err(_) => Failure::Unanswered,
             };
-            self.after(miss).await?;
+            self.after(failure).await?;
         }
     }
 
     /// Waits until it is time for another attempt, or ends the request.
-    pub async fn after(&mut self, miss: Miss) -> Result<(), GivenUp> {
-        if let Miss::InDoubt(why) = &miss
-            && self.repeat != Repeat::Harmless
-        {
-            self.doubt = Some(why.clone());
-        }
-        let is_repeated = self.is_repeated_after(&miss);
-        let demanded = if let Miss::Busy(retry_after) = miss { retry_after } else { Duration::ZERO };
-        if is_repeated && self.pause(demanded).await {
-            return Ok(());
-        }
-        let not_ready = if is_repeated { Box::pin(self.not_ready()).await } else { None };
-        Err(GivenUp { miss, is_out_of_time: is_repeated, not_ready, doubt: self.doubt.clone() })
-    }
-
-    fn is_repeated_after(&self, miss: &Miss) -> bool {
-        match miss {
-            Miss::NoLeader | Miss::NotLeader(_) | Miss::Stopping(_) | Miss::NotSent(..) => true,
-            Miss::Unconfirmed | Miss::Unanswered | Miss::Busy(_) => true,
-            Miss::InDoubt(_) => self.repeat != Repeat::Never,
-            Miss::RefusedForNow(_) => self.router.policy.waits_out_refusals,
-            Miss::Refused(_) | Miss::BadRequest(_) | Miss::TooLarge { .. } => false,
-            Miss::Unsupported(_) | Miss::Stopped => false,
-        }
-    }
-
-    /// Waits for the next attempt, for `more` than the usual time. Returns `false` at once if there is no time for one.
-    pub async fn pause(&mut self, more: Duration) -> bool {
-        let pause = self.pause + more;
-        self.pause = (2 * self.pause).min(LONGEST_PAUSE);
+    pub async fn after(&mut self, failure: Failure) -> Result<(), GivenUp> {
         // The last attempt needs time for an answer, or it would only add doubt.
-        let has_time = 2 * pause < self.end.saturating_duration_since(Instant::now());
-        if has_time {
-            sleep(pause).await;
-        }
-        has_time
+        let spare = (self.end.saturating_duration_since(Instant::now()) / 2).saturating_sub(self.pause);
+        let wait = match self.retries.after(&failure, spare) {
+            Retry::Reroute => self.pause,
+            Retry::After(told) => self.pause + told,
+            retry => {
+                let mut given_up = self.retries.give_up(failure, retry);
+                if given_up.is_out_of_time {
+                    given_up.not_ready = Box::pin(self.not_ready()).await;
+                }
+                return Err(given_up);
+            }
+        };
+        self.pause = (2 * self.pause).min(LONGEST_PAUSE);
+        sleep(wait).await;
+        Ok(())
     }
 
     async fn not_ready(&self) -> Option<String> {
@@ -214,21 +185,21 @@ impl Attempts<'_> {
     }
 
     /// One attempt of [`at_leader`](Self::at_leader).
-    pub async fn ask_leader(&self, request: &Request, here: &impl Proposer) -> Result<Bytes, Miss> {
+    pub async fn ask_leader(&self, request: &Request, here: &impl Proposer) -> Result<Bytes, Failure> {
         let mut leaders = self.router.raft.leader();
         if leaders.has_changed().is_err() {
-            return Box::pin(self.ask_on_detour(request, Miss::Stopped)).await;
+            return Box::pin(self.ask_on_detour(request, Failure::Stopped)).await;
         }
         let leader = *leaders.borrow_and_update();
         let leader = match leader {
             Some(leader) => leader,
-            None if self.router.is_member() => return Err(Miss::NoLeader),
-            None => return Box::pin(self.ask_on_detour(request, Miss::NoLeader)).await,
+            None if self.router.is_member() => return Err(Failure::NoLeader),
+            None => return Box::pin(self.ask_on_detour(request, Failure::NoLeader)).await,
         };
         if leader == self.router.raft.id() {
             return match timeout_at(self.end, self.lead(request, here)).await {
                 Ok(response) => judge(leader, Ok(response)),
-                Err(_) => Err(Miss::InDoubt("it was not committed in time".to_owned())),
+                Err(_) => Err(Failure::InDoubt(leader, "it was not committed in time".to_owned())),
             };
         }
         // Boxed, since it is larger than all the rest.
@@ -236,22 +207,25 @@ impl Attempts<'_> {
             let asked = self.router.forwarder.ask(leader, request, self.end);
             match while_it_leads(asked, leaders, self.router.policy.last_answer).await {
                 Some(response) => judge(leader, response),
-                None => Err(Miss::InDoubt(format!("node {leader} has not answered while it led"))),
+                None => Err(Failure::InDoubt(leader, "it has not answered while it led".to_owned())),
             }
         })
         .await
     }
 
     /// Offers a command to each node of the [detour](Router::set_detour). Without one, the attempt ends with `miss`.
-    async fn ask_on_detour(&self, request: &Request, mut miss: Miss) -> Result<Bytes, Miss> {
+    async fn ask_on_detour(&self, request: &Request, mut failure: Failure) -> Result<Bytes, Failure> {
         let detour = self.router.detour.get().filter(|_| matches!(request, Request::Write { .. }));
         for node in detour.map_or_default(|nodes| nodes()) {
             match judge(node, self.router.forwarder.ask(node, request, self.end).await) {
-                Err(other @ (Miss::NotLeader(_) | Miss::Stopping(_) | Miss::NotSent(..))) => miss = other,
+                Err(
+                    other
+                    @ (Failure::NotLeader(..) | Failure::NoGroup(_) | Failure::Stopping(_) | Failure::NotSent(..)),
+                ) => failure = other,
                 outcome => return outcome,
             }
         }
-        Err(miss)
+        Err(failure)
     }
 
     async fn lead(&self, request: &Request, here: &impl Proposer) -> Response {

@@ -13,7 +13,7 @@ use raft_core::{GroupId, LogIndex, NodeId};
 use raft_node_api::ShardId;
 use raft_node_api::protocol::{BackupPiece, Request};
 use raft_node_client::Forwarder;
-use raft_node_client::miss::{Miss, judge};
+use raft_node_client::retry::judge;
 use raft_node_replica::{ReplicaError, Replicated};
 use raft_node_runtime::{Backup, NewBackup, open_backup, write_backup};
 use tokio::runtime::Handle;
@@ -274,7 +274,7 @@ impl Source {
         loop {
             let request = Request::Backup { group: self.group, piece };
             let asked = self.forwarder.ask(self.node, &request, Instant::now() + PIECE_TIMEOUT);
-            let bytes = judge(self.node, self.runtime.block_on(asked)).map_err(io::Error::other::<Miss>)?;
+            let bytes = judge(self.node, self.runtime.block_on(asked)).map_err(io::Error::other)?;
             if bytes.is_empty() {
                 return Ok(());
             }

@@ -11,7 +11,7 @@ use raft_core::{GroupId, LogId, LogIndex, NodeId};
 use raft_node_api::ShardId;
 use raft_node_api::facts::Facts;
 use raft_node_api::protocol::{Member, NodeStatus};
-use raft_node_client::miss::Miss;
+use raft_node_client::retry::Failure;
 use raft_node_replica::{ReplicaError, Replicated};
 use raft_node_runtime::cluster::status::fetch_group;
 use tokio::time::{Instant, sleep};
@@ -168,12 +168,13 @@ impl<A: Replicated> Host<A> {
         };
         let mut opening = None;
         for (node, (status, condition)) in others.iter().copied().zip(join_all(others.iter().map(ask)).await) {
-            let is_silent = |miss: Option<&Miss>| matches!(miss, Some(Miss::NotSent(..) | Miss::InDoubt(_)));
+            let is_silent =
+                |failure: Option<&Failure>| matches!(failure, Some(Failure::NotSent(..) | Failure::InDoubt(..)));
             // Either answer alone could hide a copy.
             if !is_silent(status.as_ref().err()) && !is_silent(condition.as_ref().err()) {
                 survey.silent.remove(&node);
             }
-            let mut is_opening = matches!(status, Err(Miss::Busy(_) | Miss::NotLeader(_)));
+            let mut is_opening = matches!(status, Err(Failure::Busy(_) | Failure::NotLeader(..)));
             if let Ok(condition) = condition {
                 survey.ready.extend(condition.has_map.then_some(node));
                 is_opening |= survey.note_stopped(node, condition.stopped_log);

@@ -8,7 +8,8 @@ use testkit::{Site, eventually, soon};
 use tokio::sync::mpsc;
 
 use super::*;
-use crate::search::{self, Attempt, Copies, Search, Verdict};
+use crate::retry::{Failure, Repeat, judge};
+use crate::search::{self, Search};
 use crate::span::Span;
 use crate::{Client, ClientConfig};
 
@@ -129,16 +130,16 @@ async fn a_client_that_the_leader_refuses_waits_and_stays_with_its_contact() {
     let slot = nodes.lock()[&NODE].clone();
     // It stands however long this program is kept from running.
     let (later, places) = (Instant::now() + DAY, slot.places().in_order());
-    let failure = Failure { begun: later, ended: later, places: places.clone(), miss: Miss::refusal("full".into()) };
+    let failure =
+        FailedDial { begun: later, ended: later, places: places.clone(), cause: Unreachable::refusal("full".into()) };
     slot.failures().add(failure, 0.0);
     let _another_request = slot.dialling.lock().await;
     let request = Request::Status { group: raft_core::GroupId::FIRST };
-    let mut search = Search::new(&request, Copies::AreHarmless, Span::from_now(DAY));
-    search.judge(&client, NODE, Attempt::NotSent("full".into()));
+    let mut search = Search::new(&client, &request, Repeat::Harmless, Span::from_now(DAY));
+    search.after(&client, NODE, &Failure::NotSent(NODE, "full".into()));
     assert!(!nodes.is_suspect(NODE), "it need not be sought");
-    let hint = Attempt::Response(Response::NotLeader { hint: Some((NODE, places[0].clone())) });
-    let Verdict::AgainAfter(wait) = search.judge(&client, FOLLOWER, hint) else { panic!("it asks on") };
-    assert!((125..=250).contains(&wait.as_millis()), "{wait:?}");
+    search.after(&client, FOLLOWER, &Failure::NotLeader(FOLLOWER, Some((NODE, places[0].clone()))));
+    assert!(search.is_locked_out, "it waits before it asks on");
     assert_eq!(search.next_node(&client), FOLLOWER);
     assert!(search.give_up().to_string().contains("node 1: full"));
 }
@@ -149,12 +150,12 @@ async fn a_node_that_failed_is_only_sought_when_it_is_said_to_lead() {
     let client = search::tests::client(DAY);
     let slot = client.inner.nodes.lock()[&NODE].clone();
     let request = Request::Status { group: raft_core::GroupId::FIRST };
-    let mut search = Search::new(&request, Copies::AreHarmless, Span::from_now(DAY));
-    search.judge(&client, NODE, Attempt::MaybeSent("silent".into()));
+    let mut search = Search::new(&client, &request, Repeat::Harmless, Span::from_now(DAY));
+    search.after(&client, NODE, &Failure::InDoubt(NODE, "silent".into()));
     slot.suspect_until().replace(Instant::now() + DAY).expect("it is suspect");
     for (named, is_sought) in [(NodeId(3), false), (NODE, true)] {
         let hint = Some((named, "127.0.0.1:1".to_owned()));
-        search.judge(&client, NodeId(2), Attempt::Response(Response::NotLeader { hint }));
+        search.after(&client, NodeId(2), &Failure::NotLeader(NodeId(2), hint));
         assert_eq!(slot.is_sought.load(Ordering::Relaxed), is_sought, "{named}");
     }
 }
@@ -169,10 +170,10 @@ async fn pauses_before_dialling(limit: Duration, answer: impl Fn() -> Response) 
     let client = Client::new(ClientConfig { attempt_timeout: DAY, ..config }).unwrap();
     client.inner.nodes.link(NODE).await.expect("it is there");
     let request = Request::Status { group: raft_core::GroupId::FIRST };
-    let mut search = Search::new(&request, Copies::AreHarmless, Span::from_now(limit));
+    let mut search = Search::new(&client, &request, Repeat::Harmless, Span::from_now(limit));
     for pauses in 0..10 {
         search.asked.push(NODE);
-        search.judge(&client, NODE, Attempt::Response(answer()));
+        search.after(&client, NODE, &judge(NODE, Ok(answer())).unwrap_err());
         assert!(!client.next_contact(&search).await);
         if client.inner.is_searching.load(Ordering::Relaxed) {
             return pauses;

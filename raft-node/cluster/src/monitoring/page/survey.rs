@@ -10,7 +10,7 @@ use raft_net::Reports;
 use raft_net::founding::Stated;
 use raft_node_api::protocol::{Lag, NodeStatus};
 use raft_node_client::Forwarder;
-use raft_node_client::miss::Miss;
+use raft_node_client::retry::Failure;
 use raft_node_runtime::cluster::status::fetch;
 use raft_node_runtime::{Advice, Raft};
 use tokio::sync::Mutex;
@@ -127,10 +127,10 @@ async fn ask_all(raft: &Raft, addresses: BTreeMap<NodeId, String>) -> Answers {
 }
 
 async fn ask(forwarder: &Forwarder, id: NodeId) -> Result<NodeStatus, String> {
-    fetch(forwarder, id, Instant::now() + PATIENCE).await.map_err(|miss| match miss {
+    fetch(forwarder, id, Instant::now() + PATIENCE).await.map_err(|failure| match failure {
         // The page shows the reason under the node's name.
-        Miss::Stopping(_) => "it is stopping".to_owned(),
-        Miss::NotSent(_, why) => why,
+        Failure::Stopping(_) | Failure::NoGroup(_) => "it is stopping".to_owned(),
+        Failure::NotSent(_, why) => why,
         other => other.to_string(),
     })
 }

@@ -6,6 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use raft_node_api::Consistency;
 use raft_node_api::sessions::{Envelope, Refused, SessionAnswer};
+use raft_node_client::retry::Repeat;
 use raft_node_client::{Client, Error};
 use raft_node_remote::wire::{Place, Submission};
 use raft_node_remote::{RemoteOptions, wire};
@@ -29,7 +30,7 @@ impl Queries for Alarms {
 
 /// The node's refusal of a raw write.
 async fn refusal_of(client: &Client, body: impl Into<Bytes>) -> String {
-    match client.write_harmless(body.into(), client.deadline()).await {
+    match client.write_until(body.into(), Repeat::Harmless, client.deadline()).await {
         Err(Error::BadRequest(why)) => why,
         other => panic!("not refused: {other:?}"),
     }
@@ -41,9 +42,9 @@ fn encoded(command: &Command) -> Vec<u8> {
 
 async fn send(client: &Client, place: Option<Place>, command: &[u8]) -> Bytes {
     eventually("the node takes the command", async || {
-        match client.write_harmless(Submission { place, command }.encode(), client.deadline()).await {
+        match client.write_until(Submission { place, command }.encode(), Repeat::Harmless, client.deadline()).await {
             Err(Error::ChangeRefused { later: true, .. }) => None,
-            outcome => Some(outcome.unwrap()),
+            outcome => Some(outcome.unwrap().0),
         }
     })
     .await

@@ -58,7 +58,7 @@ async fn a_client_that_opens_sessions_without_end_is_held_back_alone() {
     let is_held_back = |outcome: &Result<Bytes, Error>| {
         outcome.as_ref().is_err_and(|error| error.to_string().contains("too many sessions"))
     };
-    let burst = || join_all((0..6000).map(|_| flooding.write_harmless(open.clone(), flooding.deadline())));
+    let burst = || join_all((0..6000).map(|_| flooding.write(open.clone())));
     eventually("it is held back", async || burst().await.iter().any(is_held_back)).await;
     assert_eq!(web.submit(ONE).await, Ok(1));
 }

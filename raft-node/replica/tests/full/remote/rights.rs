@@ -48,14 +48,14 @@ async fn the_closure_decides_each_call_and_a_panic_stops_no_node() {
     for client in [web.client(), janitor.clone()] {
         assert_denied(async || client.change_membership(removal.clone()).await).await;
         assert_denied(async || client.transfer_leadership(None).await).await;
-        let outcome = client.write_harmless(checksum_request(1), client.deadline()).await;
+        let outcome = client.write(checksum_request(1)).await;
         assert_matches!(outcome, Err(Error::BadRequest(why)) if why.contains("may not ask for checksums"));
     }
     assert_denied(async || web.client().snapshot(NodeId(1), HOUR).await).await;
     cluster.node(NodeId(1)).unwrap().ready().await.unwrap();
     // On a busy machine, the node may not be reached at once.
     eventually("a snapshot", async || janitor.snapshot(NodeId(1), HOUR).await.is_ok_and(|last| last > index.0)).await;
-    root.client().write_harmless(checksum_request(1), root.client().deadline()).await.unwrap();
+    root.client().write(checksum_request(1)).await.unwrap();
     cluster.compare().await.unwrap();
 }
 
@@ -82,7 +82,7 @@ async fn by_default_only_admin_administers() {
     assert_denied(async || web.write(checksum_request(1)).await).await;
 
     let admin = remote(&cluster, "admin").await.client();
-    admin.write_harmless(checksum_request(1), admin.deadline()).await.unwrap();
+    admin.write(checksum_request(1)).await.unwrap();
     eventually("a snapshot", async || admin.snapshot(NodeId(1), HOUR).await).await;
 }
 

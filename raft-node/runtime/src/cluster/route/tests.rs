@@ -44,7 +44,7 @@ fn refused(later: bool) -> Response {
 #[tokio::test]
 async fn a_leader_admits_its_own_proposals_too() {
     let given_up = send(POLICY, Repeat::Never, &[refused(false)]).await.unwrap_err();
-    assert_eq!((given_up.miss, given_up.is_out_of_time), (Miss::Refused("no".to_owned()), false));
+    assert_eq!((given_up.failure, given_up.is_out_of_time), (Failure::Refused("no".to_owned()), false));
 }
 
 #[tokio::test]
@@ -59,7 +59,7 @@ async fn a_write_without_effect_is_repeated_while_there_is_time() {
 #[tokio::test]
 async fn a_write_in_doubt_is_repeated_only_if_it_cannot_count_twice() {
     let given_up = send(POLICY, Repeat::Never, &[Response::Unknown]).await.unwrap_err();
-    assert!(matches!(given_up.miss, Miss::InDoubt(_)) && given_up.doubt.is_some(), "{given_up:?}");
+    assert!(matches!(given_up.failure, Failure::InDoubt(..)) && given_up.doubt.is_some(), "{given_up:?}");
     for (repeat, is_remembered) in [(Repeat::Recognised, true), (Repeat::Harmless, false)] {
         assert_eq!(send(POLICY, repeat, &[Response::Unknown]).await.unwrap(), "done");
         let given_up = send(POLICY, repeat, &[Response::Unknown, refused(false)]).await.unwrap_err();
@@ -72,7 +72,7 @@ async fn a_refusal_for_now_is_waited_out_only_by_policy() {
     assert_eq!(send(POLICY, Repeat::Never, &[refused(true)]).await.unwrap(), "done");
     let at_once = Policy { waits_out_refusals: false, ..POLICY };
     let given_up = send(at_once, Repeat::Never, &[refused(true)]).await.unwrap_err();
-    assert_eq!(given_up.miss, Miss::RefusedForNow("no".to_owned()));
+    assert_eq!(given_up.failure, Failure::RefusedForNow("no".to_owned()));
 }
 
 #[tokio::test]

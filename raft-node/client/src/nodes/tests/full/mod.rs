@@ -4,11 +4,10 @@ use raft_net::Reject;
 use raft_node_api::protocol::CLOSE_TOO_MANY;
 
 use super::*;
-use crate::link::LinkError;
 
-async fn ask(link: &Link) -> Result<Response, LinkError> {
-    let mut call = link.call(&Request::Status { group: raft_core::GroupId(0) })?;
-    call.outcome(Span::from_now(DAY)).await.expect("it has a day")
+async fn ask(link: &Link) -> Result<Response, Failure> {
+    let span = Span::from_now(DAY);
+    link.ask(&Request::Status { group: raft_core::GroupId(0) }, span, span.end).await
 }
 
 /// Resolvers wait for seconds for a name server that is down before they ask the next one.
@@ -81,7 +80,7 @@ async fn a_service_that_has_too_many_connections_is_not_asked_all_the_time() {
     while begin.elapsed() < Duration::from_secs(2) {
         let why = match nodes.link(NODE).await {
             Ok(link) => match ask(&link).await {
-                Err(LinkError::NotSent(why)) => why,
+                Err(Failure::NotSent(_, why)) => why,
                 other => panic!("the service has read nothing: {other:?}"),
             },
             Err(why) => why,
