@@ -30,7 +30,7 @@ pub mod wire;
 
 #[doc(hidden)]
 pub mod change;
-mod sessions;
+pub mod sessions;
 
 mod remote;
 

@@ -17,7 +17,7 @@ use serde::de::DeserializeOwned;
 use tokio::task::JoinSet;
 
 use crate::error::ReplicaError;
-use crate::sessions::Pool;
+use crate::sessions::{ByClient, Pool};
 use crate::wire;
 
 /// The same as for a `Replica`: long enough for an election, and for the first start of a cluster.
@@ -182,7 +182,8 @@ impl<C, R, Q, A> Remote<C, R, Q, A> {
     }
 
     fn new(connections: Connections, client: Client) -> Self {
-        let inner = Inner { connections, client: Mutex::new(client), sessions: Pool::new(), shards: Mutex::default() };
+        let inner =
+            Inner { connections, client: Mutex::new(client), sessions: Pool::default(), shards: Mutex::default() };
         Remote { inner: Arc::new(inner), commands: PhantomData, queries: PhantomData }
     }
 
@@ -224,7 +225,8 @@ impl<C: Serialize, R: DeserializeOwned, Q, A> Remote<C, R, Q, A> {
     /// As for `submit`.
     pub async fn submit_with_index(&self, command: C) -> Result<(LogIndex, R), ReplicaError> {
         let command = wire::encode_command(&command)?;
-        wire::decode_reply(&self.inner.sessions.submit(&self.client(), &command).await?)
+        let client = self.client();
+        wire::decode_reply(&self.inner.sessions.submit(ByClient(&client, client.deadline()), &command).await?)
     }
 }
 

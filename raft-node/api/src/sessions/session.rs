@@ -94,11 +94,6 @@ impl Session {
         }
     }
 
-    /// Frees the memory of the newest command, which then cannot be retried.
-    pub fn forget(&mut self) {
-        self.newest = stamp(self.id, 0, &[]);
-    }
-
     /// Ends the session. A courtesy: the state machine has less to remember.
     ///
     /// # Errors

@@ -12,6 +12,7 @@ use super::Groups;
 use crate::application::replicated::Replicated;
 use crate::error::ReplicaError;
 use crate::handle::Replica;
+use crate::peers::route::AsMember;
 use crate::port::clients::{Checked, WAIT_FOR};
 use crate::port::rights::Queried;
 
@@ -25,7 +26,7 @@ impl<A: Replicated> Groups<A> {
         let checked = Checked::of::<A>(&command, |_| Ok(()))?;
         drop(command);
         copy.wait_until_applicable(checked.version, checked.needs_time, &attempts).await?;
-        copy.node.sessions.submit(attempts, &copy.node.shared.clock, &checked.command).await
+        copy.node.sessions.submit(AsMember(attempts, &copy.node.shared.clock), &checked.command).await
     }
 
     /// Has this node's `copy` answer an encoded query linearizably. `None` where a `Remote` would be told to ask again, or

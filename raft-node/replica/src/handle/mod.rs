@@ -12,6 +12,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use raft_core::{Config, GroupId, LogIndex, NodeId};
 use raft_node_cluster::node::ClusterNode;
+use raft_node_remote::sessions::Pool;
 use raft_node_runtime::cluster::route::{Attempts, Repeat, Router};
 use raft_node_runtime::{Backup, BackupError, Fatal, Raft, SnapshotError};
 use tokio::sync::watch;
@@ -22,8 +23,7 @@ use crate::application::disk::{ConcurrentReads, OnDisk};
 use crate::application::format::{self, Entry};
 use crate::application::replicated::{Replicated, State};
 use crate::peers::members::{self, Addition};
-use crate::peers::route;
-use crate::peers::sessions::Pool;
+use crate::peers::route::{self, AsMember};
 use crate::peers::verify::{self, VerifyError};
 use crate::peers::versions::{self, Gate};
 use crate::state::reads;
@@ -63,7 +63,7 @@ impl Node {
         dir: PathBuf,
         config: Config,
     ) -> Self {
-        let (sessions, versions) = (Pool::new(), Gate::default());
+        let (sessions, versions) = (Pool::default(), Gate::default());
         Node {
             router,
             shared,
@@ -141,7 +141,7 @@ impl<A: Replicated> Replica<A> {
     pub async fn submit_with_index(&self, command: A::Command) -> Result<(LogIndex, A::Reply), ReplicaError> {
         let attempts = self.node.router.begin(Repeat::Recognised);
         let command = self.prepare(command, &attempts).await?;
-        let reply = self.node.sessions.submit(attempts, &self.node.shared.clock, &command).await?;
+        let reply = self.node.sessions.submit(AsMember(attempts, &self.node.shared.clock), &command).await?;
         format::decode_reply(&reply).map_err(ReplicaError::ReplyLost)
     }
 

@@ -3,7 +3,6 @@
 pub(crate) mod members;
 pub(crate) mod peer_changes;
 pub(crate) mod route;
-pub(crate) mod sessions;
 pub(crate) mod survey;
 pub(crate) mod timekeeper;
 pub(crate) mod verify;

@@ -13,7 +13,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use raft_node_api::facts::names::{APP_CLOCK, APP_TIME};
 use raft_node_api::protocol::{Request, Response};
-use raft_node_api::sessions::{Route, command_of};
+use raft_node_api::sessions::command_of;
 use raft_node_client::retry::Failure;
 use raft_node_runtime::cluster::route::{Attempts, Proposer};
 use tokio::sync::{Notify, watch};
@@ -233,10 +233,9 @@ impl Clock {
 /// The way to the leader, on which each copy of a command gets a new stamp.
 pub(crate) struct Stamping<'a>(pub(crate) &'a Attempts<'a>, pub(crate) &'a Clock);
 
-impl Route for Stamping<'_> {
-    type Error = Failure;
-
-    async fn send(&self, mut command: Bytes) -> Result<Bytes, Failure> {
+impl Stamping<'_> {
+    /// Makes one attempt.
+    pub(crate) async fn send(&self, mut command: Bytes) -> Result<Bytes, Failure> {
         let Stamping(attempts, clock) = self;
         if clock.stamps() {
             // A follower needs no time: its stamp only tells the leader that the time is on.

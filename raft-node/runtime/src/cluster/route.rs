@@ -7,7 +7,6 @@ use std::time::Duration;
 use bytes::Bytes;
 use raft_core::NodeId;
 use raft_node_api::protocol::{Request, Response};
-use raft_node_api::sessions::Route;
 use raft_node_api::{Consistency, RequestError};
 use raft_node_client::retry::{Failure, Retries, Retry, Rules, WaitsOut, judge};
 pub use raft_node_client::retry::{GivenUp, Repeat};
@@ -41,16 +40,6 @@ pub trait Proposer: Sync {
 impl Proposer for Raft {
     async fn propose_here(&self, command: Bytes) -> Response {
         response(self.propose(command).await.map(|applied| applied.reply))
-    }
-}
-
-/// Makes one attempt. The session decides what is sent again.
-impl Route for Attempts<'_> {
-    type Error = Failure;
-
-    async fn send(&self, command: Bytes) -> Result<Bytes, Failure> {
-        let raft = &self.router.raft;
-        self.ask_leader(&Request::Write { group: raft.group(), command }, raft).await
     }
 }
 
