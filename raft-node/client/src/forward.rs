@@ -152,6 +152,17 @@ impl Forwarder {
         self.0.dialled.lock().client.inner.nodes.configure(node, address);
     }
 
+    /// Notes an address of a node that another node has given.
+    pub(crate) fn learn(&self, node: NodeId, address: String) {
+        self.0.dialled.lock().client.inner.nodes.learn(node, address);
+    }
+
+    /// Whether a request to `node` needs no dial.
+    pub(crate) fn is_connected(&self, node: NodeId) -> bool {
+        self.0.peers.as_ref().is_some_and(|peers| peers.is_connected(node))
+            || self.current().inner.nodes.is_linked(node)
+    }
+
     /// Sends a request to `node` once, and waits for the response until `end`.
     ///
     /// # Errors
@@ -162,7 +173,7 @@ impl Forwarder {
     }
 
     /// A link with room for a request, by `end`: on the peers' connection if there is one, and otherwise a dialled one.
-    async fn link(&self, node: NodeId, end: Instant) -> Result<Arc<Link>, Failure> {
+    pub(crate) async fn link(&self, node: NodeId, end: Instant) -> Result<Arc<Link>, Failure> {
         let link = match &self.0.peers {
             Some(peers) => peers.link(node, end).await,
             None => Ok(None),
@@ -185,14 +196,6 @@ impl Forwarder {
     /// A client over the dialled connections, for requests to one particular node. It gives that node so long to answer.
     pub fn client(&self, timeout: Duration) -> Client {
         self.current().with_timeout(timeout)
-    }
-
-    /// Moves a [patient](Client::patient) client to the present connections, if these have been made anew.
-    pub fn renew(&self, client: &mut Client) {
-        let current = self.current();
-        if !Arc::ptr_eq(&current.inner.nodes, &client.inner.nodes) {
-            *client = current.patient(client.group_id(), client.timeout());
-        }
     }
 
     /// The port from which nodes are dialled.

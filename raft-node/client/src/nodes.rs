@@ -20,7 +20,7 @@ use crate::unreachable::{FailedDial, FailedDials, Unreachable};
 
 /// How long a node that failed is *suspect*: it is asked only when there is no other. Followers go on naming a leader
 /// that was killed for about an election timeout; connecting to it again each time would cost a whole attempt.
-const SUSPICION: Duration = Duration::from_secs(1);
+pub(crate) const SUSPICION: Duration = Duration::from_secs(1);
 /// Timeout of the first try to reconnect to a suspect node; it doubles with each further try. QUIC sends its first
 /// packet again after 30, 90 and 210 ms, and then so seldom that a new try finds a node sooner that has been restarted.
 /// Shorter tries would break off the handshakes with a node that is only busy, or far away.

@@ -41,10 +41,14 @@ impl PeerLinks {
         Arc::new(PeerLinks { transport, runtime: Handle::current(), silence, slots: Mutex::default() })
     }
 
+    pub(crate) fn is_connected(&self, peer: NodeId) -> bool {
+        self.transport.for_requests(peer).is_some()
+    }
+
     /// The link to `peer`, made by `end` if need be. `None` if the peer is not connected.
     pub(crate) async fn link(self: &Arc<Self>, peer: NodeId, end: Instant) -> Result<Option<Arc<Link>>, NoStream> {
         let known = self.slots.lock().get(&peer).and_then(|slot| slot.open_link());
-        if known.is_some() || self.transport.for_requests(peer).is_none() {
+        if known.is_some() || !self.is_connected(peer) {
             return Ok(known);
         }
         let this = self.clone();

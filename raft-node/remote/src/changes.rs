@@ -5,48 +5,58 @@
 
 use std::collections::VecDeque;
 use std::fmt;
+use std::marker::PhantomData;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::time::Duration;
 
+use bytes::Bytes;
 use raft_core::LogIndex;
-use raft_node_client::{Client, Consistency};
 use serde::de::DeserializeOwned;
 use tokio::task::JoinSet;
 
 use crate::change::{Change, Found, Item, Poll};
 use crate::error::ReplicaError;
-use crate::remote::Remote;
 use crate::wire;
 
-/// Reads what the cluster applies, in order, from any of its nodes. See [`Remote::changes_after`].
+/// The future of [`ChangeSource::poll`].
+pub type Polled<'a> = Pin<Box<dyn Future<Output = Result<Bytes, ReplicaError>> + Send + 'a>>;
+
+/// The way of a [`RemoteChanges`] to its group: a client's connections, or those of a node.
+pub trait ChangeSource: Send + Sync {
+    /// How long a poll is tried.
+    fn timeout(&self) -> Duration;
+
+    /// Has any node of the group answer `query` linearizably.
+    fn poll(&self, query: Bytes) -> Polled<'_>;
+}
+
+/// Reads what the cluster applies, in order, from any of its nodes. See [`Remote::changes_after`](crate::Remote::changes_after).
 pub struct RemoteChanges<Command, Reply, Query = (), Answer = ()> {
-    remote: Remote<Command, Reply, Query, Answer>,
+    source: Arc<dyn ChangeSource>,
     /// The reader has got all changes up to this index, or was told that it has missed them.
     position: LogIndex,
     /// What is left of the last page.
     items: VecDeque<Item>,
     /// The poll that is under way, if there is one. It is a task, so that it outlasts a dropped future.
     poll: JoinSet<Result<Found, ReplicaError>>,
+    types: PhantomData<fn(Command, Query) -> (Reply, Answer)>,
 }
 
-impl<C, R, Q, A> Remote<C, R, Q, A> {
-    /// A stream of the changes after `index`. It goes on at another node when its node fails.
-    ///
-    /// The index is that of a change, or comes from [`submit_with_index`](Self::submit_with_index) or
-    /// [`query_with_index`](Self::query_with_index). To begin a copy of the state, and after a gap, send a query for the
-    /// state, and follow the changes after its index.
-    ///
-    /// The nodes must have called `keep_changes`, and must allow this client to watch.
-    pub fn changes_after(&self, index: LogIndex) -> RemoteChanges<C, R, Q, A> {
-        RemoteChanges { remote: self.clone(), position: index, items: VecDeque::new(), poll: JoinSet::new() }
+impl<C, R, Q, A> RemoteChanges<C, R, Q, A> {
+    /// A stream of the changes after `index`, from `source`. [`Remote::changes_after`](crate::Remote::changes_after) calls this.
+    pub fn after(source: Arc<dyn ChangeSource>, index: LogIndex) -> Self {
+        RemoteChanges { source, position: index, items: VecDeque::new(), poll: JoinSet::new(), types: PhantomData }
     }
 
-    /// Like [`changes_after`](Self::changes_after), and begins after all that was acknowledged before the call.
+    /// Like [`after`](Self::after), and begins after all that was acknowledged before the call.
     ///
     /// # Errors
-    /// As for [`RemoteChanges::next`], apart from gaps.
-    pub async fn changes(&self) -> Result<RemoteChanges<C, R, Q, A>, ReplicaError> {
+    /// As for [`next`](Self::next), apart from gaps.
+    pub async fn from_now(source: Arc<dyn ChangeSource>) -> Result<Self, ReplicaError> {
         // A node answers a position beyond the log with the index that it has come to.
-        match poll(self.client(), LogIndex(u64::MAX)).await? {
-            Found::Gap(index) => Ok(self.changes_after(index)),
+        match poll(source.clone(), LogIndex(u64::MAX)).await? {
+            Found::Gap(index) => Ok(Self::after(source, index)),
             Found::Page(_) => Err(ReplicaError::Refused("the node has not told its index".to_owned())),
         }
     }
@@ -67,7 +77,7 @@ impl<C: DeserializeOwned, R: DeserializeOwned, Q, A> RemoteChanges<C, R, Q, A> {
                 return item.decode();
             }
             if self.poll.is_empty() {
-                self.poll.spawn(poll(self.remote.client(), self.position));
+                self.poll.spawn(poll(self.source.clone(), self.position));
             }
             let Some(Ok(found)) = self.poll.join_next().await else { return Err(ReplicaError::Stopped) };
             match found? {
@@ -81,19 +91,19 @@ impl<C: DeserializeOwned, R: DeserializeOwned, Q, A> RemoteChanges<C, R, Q, A> {
         }
     }
 
-    /// The index after which the stream goes on, for [`Remote::changes_after`].
+    /// The index after which the stream goes on, for [`Remote::changes_after`](crate::Remote::changes_after).
     pub fn position(&self) -> LogIndex {
         self.position
     }
 }
 
-async fn poll(client: Client, after: LogIndex) -> Result<Found, ReplicaError> {
+async fn poll(source: Arc<dyn ChangeSource>, after: LogIndex) -> Result<Found, ReplicaError> {
     // The rest of the timeout is for the way to the node, and for another node if that one fails.
-    let wait = client.timeout() / 3;
+    let wait = source.timeout() / 3;
     let unusable = |error: &dyn fmt::Debug| ReplicaError::Refused(format!("the changes cannot be read: {error:?}"));
     let body = postcard::serialize_with_flavor(&Poll { after, wait }, wire::WATCH.to_vec())
         .map_err(|error| unusable(&error))?;
-    let answer = client.read(body.into(), Consistency::Linearizable).await.map_err(ReplicaError::of_read)?;
+    let answer = source.poll(body.into()).await?;
     postcard::from_bytes(&answer).map_err(|error| unusable(&error))
 }
 

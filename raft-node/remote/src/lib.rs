@@ -32,12 +32,12 @@ pub mod wire;
 pub mod change;
 pub mod sessions;
 
-mod remote;
-
 mod changes;
 
+mod remote;
+
 pub use change::{Change, EventError};
-pub use changes::RemoteChanges;
+pub use changes::{ChangeSource, Polled, RemoteChanges};
 pub use error::ReplicaError;
 pub use raft_core::LogIndex;
 pub use raft_net::{TlsIdentity, pki};

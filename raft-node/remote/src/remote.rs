@@ -11,11 +11,12 @@ use parking_lot::Mutex;
 use raft_core::{GroupId, LogIndex};
 use raft_net::{CertifiedName, TlsIdentity};
 use raft_node_api::ShardId;
-use raft_node_client::{Client, ClientConfig, Consistency, Forwarder};
+use raft_node_client::{Client, ClientConfig, Consistency};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::task::JoinSet;
 
+use crate::changes::{ChangeSource, Polled, RemoteChanges};
 use crate::error::ReplicaError;
 use crate::sessions::{ByClient, Pool};
 use crate::wire;
@@ -69,19 +70,23 @@ pub struct Remote<Command, Reply, Query = (), Answer = ()> {
 
 /// The parts of a client that do not depend on the application's types.
 struct Inner {
-    connections: Connections,
-    client: Mutex<Client>,
+    /// The task that follows the members. It ends when the set is dropped.
+    following: Arc<JoinSet<()>>,
+    /// The name in the client's certificate.
+    name: CertifiedName,
+    client: Client,
     sessions: Pool,
     shards: Mutex<BTreeMap<ShardId, Arc<Inner>>>,
 }
 
-/// Who keeps the addresses and connections up to date.
-#[derive(Clone)]
-enum Connections {
-    /// A task that follows the members. It ends when the set is dropped. `name` is in the client's certificate.
-    Own { _following: Arc<JoinSet<()>>, name: CertifiedName },
-    /// The node within which this client runs.
-    OfNode(Forwarder),
+impl ChangeSource for Inner {
+    fn timeout(&self) -> Duration {
+        self.client.timeout()
+    }
+
+    fn poll(&self, query: Bytes) -> Polled<'_> {
+        Box::pin(async { self.client.read(query, Consistency::Linearizable).await.map_err(ReplicaError::of_read) })
+    }
 }
 
 impl<C, R, Q, A> Clone for Remote<C, R, Q, A> {
@@ -130,7 +135,7 @@ impl<C, R, Q, A> Remote<C, R, Q, A> {
         let client = Client::find(&addresses, config).await?.patient(GroupId::FIRST, options.timeout);
         let mut following = JoinSet::new();
         following.spawn(client.clone().follow_members(addresses, name.cluster.clone()));
-        Ok(Self::new(Connections::Own { _following: Arc::new(following), name }, client))
+        Ok(Self::new(Arc::new(following), name, client))
     }
 
     /// Makes all new connections with a renewed certificate, also those of this client's clones and shards. Open connections,
@@ -139,22 +144,15 @@ impl<C, R, Q, A> Remote<C, R, Q, A> {
     /// # Errors
     /// [`ReplicaError::Refused`] if the certificate is not usable, or has another name or cluster. The former one stays in use.
     pub fn renew_tls(&self, tls: &TlsIdentity) -> Result<(), ReplicaError> {
-        let why = match &self.inner.connections {
-            Connections::Own { name, .. } if name == tls.name() => {
-                return self.client().renew_tls(tls).map_err(ReplicaError::of_read);
-            }
-            // Sessions belong to a name.
-            Connections::Own { name, .. } => format!("the new certificate is for {}, but this is {name}", tls.name()),
-            Connections::OfNode(_) => "this client has the certificate of its node".to_owned(),
-        };
-        Err(ReplicaError::Refused(why))
-    }
-
-    /// A client of `group` within a node, with the node's certificate and addresses.
-    #[doc(hidden)]
-    pub fn of_node(forwarder: Forwarder, group: GroupId, timeout: Duration) -> Self {
-        let client = forwarder.client(DIAL_TIMEOUT).patient(group, timeout);
-        Self::new(Connections::OfNode(forwarder), client)
+        let Inner { name, client, .. } = &*self.inner;
+        // Sessions belong to a name.
+        if name != tls.name() {
+            return Err(ReplicaError::Refused(format!(
+                "the new certificate is for {}, but this is {name}",
+                tls.name()
+            )));
+        }
+        client.renew_tls(tls).map_err(ReplicaError::of_read)
     }
 
     /// The client of one shard of a cluster of `Shards`, over the same connections. It finds the shard, also while that
@@ -177,29 +175,37 @@ impl<C, R, Q, A> Remote<C, R, Q, A> {
 
     /// A client of another group, over the same connections. It has its own sessions, and knows its own leader.
     fn in_group(&self, group: GroupId) -> Self {
-        let client = self.client();
-        Self::new(self.inner.connections.clone(), client.patient(group, client.timeout()))
+        let Inner { following, name, client, .. } = &*self.inner;
+        Self::new(following.clone(), name.clone(), client.patient(group, client.timeout()))
     }
 
-    fn new(connections: Connections, client: Client) -> Self {
-        let inner =
-            Inner { connections, client: Mutex::new(client), sessions: Pool::default(), shards: Mutex::default() };
+    fn new(following: Arc<JoinSet<()>>, name: CertifiedName, client: Client) -> Self {
+        let inner = Inner { following, name, client, sessions: Pool::default(), shards: Mutex::default() };
         Remote { inner: Arc::new(inner), commands: PhantomData, queries: PhantomData }
     }
 
-    /// The untyped client below.
-    #[doc(hidden)]
+    /// The untyped client below, over the same connections. It is for the status and for administration.
     pub fn client(&self) -> Client {
-        let mut client = self.inner.client.lock();
-        if let Connections::OfNode(forwarder) = &self.inner.connections {
-            forwarder.renew(&mut client);
-        }
-        client.clone()
+        self.inner.client.clone()
     }
 
-    /// Has any node answer a read. Waits for a node as long as the node is alive.
-    pub(crate) async fn ask(&self, body: Bytes, consistency: Consistency) -> Result<Bytes, ReplicaError> {
-        self.client().read(body, consistency).await.map_err(ReplicaError::of_read)
+    /// A stream of the changes after `index`. It goes on at another node when its node fails.
+    ///
+    /// The index is that of a change, or comes from [`submit_with_index`](Self::submit_with_index) or
+    /// [`query_with_index`](Self::query_with_index). To begin a copy of the state, and after a gap, send a query for the
+    /// state, and follow the changes after its index.
+    ///
+    /// The nodes must have called `keep_changes`, and must allow this client to watch.
+    pub fn changes_after(&self, index: LogIndex) -> RemoteChanges<C, R, Q, A> {
+        RemoteChanges::after(self.inner.clone(), index)
+    }
+
+    /// Like [`changes_after`](Self::changes_after), and begins after all that was acknowledged before the call.
+    ///
+    /// # Errors
+    /// As for [`RemoteChanges::next`], apart from gaps.
+    pub async fn changes(&self) -> Result<RemoteChanges<C, R, Q, A>, ReplicaError> {
+        RemoteChanges::from_now(self.inner.clone()).await
     }
 }
 
@@ -225,8 +231,8 @@ impl<C: Serialize, R: DeserializeOwned, Q, A> Remote<C, R, Q, A> {
     /// As for `submit`.
     pub async fn submit_with_index(&self, command: C) -> Result<(LogIndex, R), ReplicaError> {
         let command = wire::encode_command(&command)?;
-        let client = self.client();
-        wire::decode_reply(&self.inner.sessions.submit(ByClient(&client, client.deadline()), &command).await?)
+        let Inner { client, sessions, .. } = &*self.inner;
+        wire::decode_reply(&sessions.submit(ByClient(client, client.deadline()), &command).await?)
     }
 }
 
@@ -261,6 +267,6 @@ impl<C, R, Q: Serialize, A: DeserializeOwned> Remote<C, R, Q, A> {
 
     async fn run_query(&self, query: Q, consistency: Consistency) -> Result<(LogIndex, A), ReplicaError> {
         let body = wire::encode_query(&query)?;
-        wire::decode_answer(&self.ask(body.into(), consistency).await?)
+        wire::decode_answer(&self.inner.client.read(body.into(), consistency).await.map_err(ReplicaError::of_read)?)
     }
 }

@@ -15,7 +15,7 @@ use crate::follow::Follower;
 use crate::handle::Shards;
 use crate::host::{Host, Open};
 use crate::map::Map;
-use crate::route::Resolver;
+use crate::route::{Resolver, candidates};
 use crate::steps::Own;
 
 /// Collects what a node of [`Shards`] needs. That is what a [`ReplicaBuilder`] needs, and its settings hold for each shard.
@@ -161,7 +161,8 @@ impl<A: Replicated> Shards<A> {
 impl<A: Replicated> Rest<A> {
     /// Stops the `home` group if it fails.
     pub(crate) async fn start(self, home: Replica<Map>) -> Result<Shards<A>, StartError> {
-        let groups = Groups::new(&home, self.settings);
+        let known = watch::Sender::default();
+        let groups = Groups::new(&home, self.settings, candidates(known.subscribe(), home.raft().clone()));
         let host = Arc::new(Host {
             own: Own { id: home.id(), disk: groups.node().disk_id() },
             zone: self.zone,
@@ -169,7 +170,7 @@ impl<A: Replicated> Rest<A> {
             groups,
             open: self.open,
             copies: Copies::new(),
-            known: watch::Sender::default(),
+            known,
             scratch: Mutex::default(),
         });
         let resolver = Resolver::new(host.clone());

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use raft_core::NodeId;
 use raft_node_api::ShardId;
-use raft_node_replica::{Remote, Replica, ReplicaError, Replicated};
+use raft_node_replica::{Replica, ReplicaError, Replicated};
 use raft_node_runtime::cluster::trouble::Trouble;
 use raft_node_runtime::{Fatal, Raft};
 use tokio::sync::Mutex;
@@ -29,8 +29,6 @@ pub struct Shards<A> {
     pub(crate) host: Arc<Host<A>>,
     pub(crate) follower: Arc<Follower<A>>,
     findings: Arc<parking_lot::Mutex<Findings>>,
-    /// For the shards that have no copy here.
-    remote: Remote<(), ()>,
     /// Locked while a new shard is placed, so that each choice knows the earlier ones.
     pub(crate) placing: Arc<Mutex<Placing>>,
 }
@@ -46,11 +44,9 @@ pub(crate) struct Placing {
 
 impl<A: Replicated> Shards<A> {
     pub(crate) fn new(host: Arc<Host<A>>, follower: Arc<Follower<A>>) -> Self {
-        let remote =
-            Remote::of_node(host.groups.home_router().forwarder.clone(), host.home.raft().group(), host.timeout());
         let findings = troubles::watch(host.clone(), &follower);
         report::serve(&host, findings.clone());
-        Shards { host, follower, findings, remote, placing: Arc::default() }
+        Shards { host, follower, findings, placing: Arc::default() }
     }
 
     /// The id of this node.
@@ -60,7 +56,7 @@ impl<A: Replicated> Shards<A> {
 
     /// The way to a shard, wherever its copies are. It costs little, so there is no need to keep it.
     pub fn shard(&self, shard: ShardId) -> Shard<A> {
-        Shard::new(self.host.clone(), self.remote.clone(), shard)
+        Shard::new(self.host.clone(), shard)
     }
 
     /// This node's copy of a shard, if it has one with a vote. It is for reads with a closure, and for events.
@@ -126,7 +122,6 @@ impl<A> Clone for Shards<A> {
             host: self.host.clone(),
             follower: self.follower.clone(),
             findings: self.findings.clone(),
-            remote: self.remote.clone(),
             placing: self.placing.clone(),
         }
     }

@@ -5,11 +5,15 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use raft_core::{GroupId, NodeId};
+use raft_net::Reports;
 use raft_node_api::ShardId;
 use raft_node_api::protocol::{Request, Response};
-use raft_node_replica::{Replica, Replicated};
+use raft_node_client::Candidates;
+use raft_node_replica::Replicated;
+use raft_node_runtime::Raft;
+use tokio::sync::watch;
 
-use crate::host::Host;
+use crate::host::{Host, Known};
 use crate::map::{Map, MapError};
 
 /// The other nodes that may have a copy.
@@ -20,14 +24,28 @@ fn holders(map: &Map, shard: ShardId, own: NodeId) -> Vec<NodeId> {
     }
 }
 
-/// Lets the commands that are in progress at `copy` go on in their sessions, after the shard has removed that copy.
-pub(crate) fn lead_on<A: Replicated>(host: &Arc<Host<A>>, shard: ShardId, copy: &Replica<A>) {
-    let weak = Arc::downgrade(host);
-    host.groups.set_detour(copy, move || {
-        let Some(host) = weak.upgrade().filter(|host| !host.has_stopped()) else { return Vec::new() };
-        // Also this node, to which the shard may have returned.
-        host.map().shards.get(&shard).map_or_default(|entry| entry.holders().collect())
-    });
+/// The nodes that this node asks for a shard that it cannot serve itself. There are none once the node has stopped.
+///
+/// The holders include this node, to which a shard may have returned. A request for one generation comes from a copy that
+/// was removed, and goes only to them.
+pub(crate) fn candidates(known: watch::Receiver<Known>, home: Raft) -> Candidates {
+    let turn = AtomicUsize::new(0);
+    Arc::new(move |group| {
+        let leader = home.leader();
+        let Some((shard, generation)) = ShardId::of(group).filter(|_| leader.has_changed().is_ok()) else {
+            return Vec::new();
+        };
+        let map = known.borrow().map.clone();
+        let mut nodes: Vec<_> = map.shards.get(&shard).map_or_default(|entry| entry.holders().collect());
+        if generation == ShardId::ANY_GENERATION {
+            // This node's map may lag. Others name a holder, and the home group's leader knows if there is no such shard.
+            nodes.extend(*leader.borrow());
+            let peers = home.reports().map_or_default(Reports::connected_peers);
+            let turn = turn.fetch_add(1, Ordering::Relaxed).checked_rem(peers.len());
+            nodes.push(turn.and_then(|turn| peers.into_iter().nth(turn)).unwrap_or(home.id()));
+        }
+        nodes
+    })
 }
 
 /// Answers the requests that name no group which is open on this node.

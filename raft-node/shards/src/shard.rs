@@ -1,6 +1,6 @@
 //! The way to one shard.
 //!
-//! Every call is that of a [`Remote`]. If the node has a copy, a command or a query is offered to that copy first, with the
+//! Every call is that of a [`Remote`](raft_node_replica::Remote). If the node has a copy, a command or a query is offered to that copy first, with the
 //! same bytes and without the network. What the copy cannot serve goes on to the nodes that can.
 
 use std::fmt;
@@ -9,8 +9,8 @@ use std::sync::Arc;
 use raft_core::LogIndex;
 use raft_node_api::ShardId;
 use raft_node_remote::wire;
-use raft_node_replica::groups::verify_as_client;
-use raft_node_replica::{Queries, Remote, RemoteChanges, Replica, ReplicaError, Replicated, VerifyError};
+use raft_node_replica::groups::RemoteGroup;
+use raft_node_replica::{Queries, RemoteChanges, Replica, ReplicaError, Replicated, VerifyError};
 use raft_node_runtime::Raft;
 
 use crate::host::Host;
@@ -18,17 +18,15 @@ use crate::host::Host;
 /// One shard, as any node reaches it. Calls wait through elections and moves, and give up after the
 /// [timeout](crate::ShardsBuilder::timeout). A shard that does not exist is [refused](ReplicaError::Refused).
 ///
-/// Each call has the results, limits and errors that it has at a [`Remote`], whether or not the node has a copy.
+/// Each call has the results, limits and errors that it has at a [`Remote`](raft_node_replica::Remote), whether or not the node has a copy.
 pub struct Shard<A> {
     host: Arc<Host<A>>,
-    /// Of the home group.
-    remote: Remote<(), ()>,
     id: ShardId,
 }
 
 impl<A: Replicated> Shard<A> {
-    pub(crate) fn new(host: Arc<Host<A>>, remote: Remote<(), ()>, id: ShardId) -> Self {
-        Shard { host, remote, id }
+    pub(crate) fn new(host: Arc<Host<A>>, id: ShardId) -> Self {
+        Shard { host, id }
     }
 
     /// The id of the shard.
@@ -36,7 +34,7 @@ impl<A: Replicated> Shard<A> {
         self.id
     }
 
-    /// Has a command applied in this shard exactly once, as [`Remote::submit`] does. That holds while the shard moves.
+    /// Has a command applied in this shard exactly once, as [`Remote::submit`](raft_node_replica::Remote::submit) does. That holds while the shard moves.
     ///
     /// # Errors
     /// See [`ReplicaError`], which says whether the command [may have an effect](ReplicaError::may_have_effect).
@@ -60,7 +58,8 @@ impl<A: Replicated> Shard<A> {
         }
         self.check_running()?;
         // Boxed, so that the usual future stays small.
-        Box::pin(self.remote::<(), ()>().submit_with_index(command)).await
+        let encoded = wire::encode_command(&command)?;
+        wire::decode_reply(&Box::pin(self.remote().submit(&encoded)).await?)
     }
 
     /// Has a copy answer `query`, from a state with every command that was acknowledged before the call.
@@ -69,7 +68,7 @@ impl<A: Replicated> Shard<A> {
     /// [`serve_clients`](crate::ShardsBuilder::serve_clients), whose closure is not asked.
     ///
     /// # Errors
-    /// As for [`Remote::query`].
+    /// As for [`Remote::query`](raft_node_replica::Remote::query).
     pub async fn query(
         &self,
         query: <A::State as Queries>::Query,
@@ -99,23 +98,24 @@ impl<A: Replicated> Shard<A> {
             }
         }
         self.check_running()?;
-        Box::pin(self.remote().query_with_index(query)).await
+        let encoded = wire::encode_query(&query)?;
+        wire::decode_answer(&Box::pin(self.remote().query(encoded.into())).await?)
     }
 
-    /// A stream of the shard's changes after `index`, as [`Remote::changes_after`] gives it. It goes on while the shard moves.
+    /// A stream of the shard's changes after `index`, as [`Remote::changes_after`](raft_node_replica::Remote::changes_after) gives it. It goes on while the shard moves.
     ///
     /// All nodes must have called [`keep_changes`](crate::ShardsBuilder::keep_changes).
     pub fn changes_after(&self, index: LogIndex) -> RemoteChanges<A::Command, A::Reply> {
-        self.remote::<(), ()>().changes_after(index)
+        RemoteChanges::after(self.remote(), index)
     }
 
     /// Like [`changes_after`](Self::changes_after), and begins after all that was acknowledged before the call.
     ///
     /// # Errors
-    /// As for [`Remote::changes`].
+    /// As for [`Remote::changes`](raft_node_replica::Remote::changes).
     pub async fn changes(&self) -> Result<RemoteChanges<A::Command, A::Reply>, ReplicaError> {
         self.check_running()?;
-        self.remote::<(), ()>().changes().await
+        RemoteChanges::from_now(self.remote()).await
     }
 
     /// Has all copies that vote compute a checksum at one index, and compares these, as [`Replica::verify`] does.
@@ -124,7 +124,7 @@ impl<A: Replicated> Shard<A> {
     /// [`VerifyError`] names the nodes that differ, or that were not compared. A copy that moves may be among those.
     pub async fn verify(&self) -> Result<LogIndex, VerifyError> {
         self.check_running()?;
-        verify_as_client(self.host.groups.home_router(), &self.remote.shard(self.id).client()).await
+        self.remote().verify().await
     }
 
     /// This node's copy, if commands and queries should go through it.
@@ -142,8 +142,8 @@ impl<A: Replicated> Shard<A> {
         is_running && self.host.serving(self.id).is_some_and(|present| present.raft().group() == copy.raft().group())
     }
 
-    fn remote<Q, T>(&self) -> Remote<A::Command, A::Reply, Q, T> {
-        self.remote.shard(self.id).with_types()
+    fn remote(&self) -> Arc<RemoteGroup> {
+        self.host.groups.remote(self.id.any_generation())
     }
 
     fn check_running(&self) -> Result<(), ReplicaError> {
@@ -153,7 +153,7 @@ impl<A: Replicated> Shard<A> {
 
 impl<A> Clone for Shard<A> {
     fn clone(&self) -> Self {
-        Shard { host: self.host.clone(), remote: self.remote.clone(), id: self.id }
+        Shard { host: self.host.clone(), id: self.id }
     }
 }
 

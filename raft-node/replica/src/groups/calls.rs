@@ -1,14 +1,17 @@
-//! The calls of a node's own program at the node's own copy of a group.
+//! The calls of a node's own program at a group.
 //!
-//! They have the bytes that a `Remote` sends, and pass the checks and the code that serve a `Remote`. Only the network and
+//! At the node's own copy they have the bytes that a `Remote` sends, and pass the checks and the code that serve a `Remote`. Only the network and
 //! the rights are left out. So a caller gets the same result whether or not its node has a copy.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
+use raft_core::GroupId;
 use raft_node_api::Consistency;
 use raft_node_runtime::cluster::route::Repeat;
 use tokio::time::timeout;
 
-use super::Groups;
+use super::{Groups, RemoteGroup};
 use crate::application::replicated::Replicated;
 use crate::error::ReplicaError;
 use crate::handle::Replica;
@@ -16,7 +19,20 @@ use crate::peers::route::AsMember;
 use crate::port::clients::{Checked, WAIT_FOR};
 use crate::port::rights::Queried;
 
+/// Most groups whose leaders and sessions a node remembers. A cluster has no more shards.
+const KEPT_REMOTES: usize = 10_000;
+
 impl<A: Replicated> Groups<A> {
+    /// The way to `group` for calls that no copy at this node serves.
+    pub fn remote(&self, group: GroupId) -> Arc<RemoteGroup> {
+        let mut remotes = self.0.remotes.lock();
+        if remotes.len() >= KEPT_REMOTES && !remotes.contains_key(&group) {
+            remotes.pop_first();
+        }
+        let new = || Arc::new(RemoteGroup::new(self.home_router().with_holders(self.0.candidates.clone()), group));
+        remotes.entry(group).or_insert_with(new).clone()
+    }
+
     /// Has an encoded command applied at most once, through this node's `copy`. Returns the encoded reply.
     ///
     /// # Errors

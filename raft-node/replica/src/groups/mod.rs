@@ -8,16 +8,17 @@ mod folder;
 mod members;
 pub mod setters;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::{fmt, io};
 
 use parking_lot::Mutex;
-use raft_core::{Config, GroupId, NodeId, Term};
+use raft_core::{Config, GroupId, Term};
 use raft_node_api::StateMachine;
 use raft_node_api::protocol::{Request, Response};
+use raft_node_client::Candidates;
 use raft_node_cluster::node::{ClusterNode, FutureResponse};
 use raft_node_runtime::cluster::route::Router;
 use raft_node_runtime::cluster::status::shards::Report;
@@ -35,7 +36,7 @@ use crate::handle::{Node, Replica};
 pub use crate::machine::opener::Opener;
 use crate::machine::opener::blocking;
 use crate::machine::{Failure, Machine};
-pub use crate::peers::verify::verify_as_client;
+pub use crate::peers::remote_group::RemoteGroup;
 use crate::peers::{route, timekeeper};
 use crate::port::rights::Queries;
 use crate::settings::ReplicaSettings;
@@ -92,6 +93,8 @@ struct Inner<A> {
     opening: Semaphore,
     /// The groups whose folders are being worked on.
     busy: Mutex<BTreeSet<GroupId>>,
+    candidates: Candidates,
+    remotes: Mutex<BTreeMap<GroupId, Arc<RemoteGroup>>>,
 }
 
 /// The sole right to the folder of a group that is not open.
@@ -108,8 +111,9 @@ impl<A> Drop for Claim<A> {
 }
 
 impl<A: Replicated> Groups<A> {
-    /// To be called once for a node, with the replica whose builder came with these `settings`.
-    pub fn new<H: Replicated>(home: &Replica<H>, settings: GroupSettings<A>) -> Self {
+    /// To be called once for a node, with the replica whose builder came with these `settings`. `candidates` names the nodes
+    /// to ask for a group that has no copy here, or no longer.
+    pub fn new<H: Replicated>(home: &Replica<H>, settings: GroupSettings<A>, candidates: Candidates) -> Self {
         let home = home.node.clone();
         let node = home.host.node().expect("a replica exists only after its node has started").clone();
         if A::USES_TIME {
@@ -119,7 +123,15 @@ impl<A: Replicated> Groups<A> {
             home.host.spawn(async move { timekeeper::jumps::watch(&router, &shared.clock, sender).await });
         }
         let opening = Semaphore::new(OPENED_AT_A_TIME);
-        Groups(Arc::new(Inner { home, node, settings: settings.0, opening, busy: Mutex::default() }))
+        Groups(Arc::new(Inner {
+            home,
+            node,
+            settings: settings.0,
+            opening,
+            busy: Mutex::default(),
+            candidates,
+            remotes: Mutex::default(),
+        }))
     }
 
     pub fn node(&self) -> &raft_node_runtime::Node {
@@ -155,11 +167,6 @@ impl<A: Replicated> Groups<A> {
     /// client of the former cluster knows that this one has taken its place.
     pub fn note_restored(&self, term: Term) {
         self.0.home.shared.restored_term.fetch_max(term.0, Ordering::Relaxed);
-    }
-
-    /// See [`Router::set_detour`].
-    pub fn set_detour(&self, copy: &Replica<A>, nodes: impl Fn() -> Vec<NodeId> + Send + Sync + 'static) {
-        copy.node.router.set_detour(nodes);
     }
 
     /// Sets what tells clients of the shards, and tells the home group which nodes have copies. Until then both wait. Only
@@ -300,7 +307,13 @@ impl<A: Replicated> Groups<A> {
         let shared = self.shared();
         let opening = async {
             let machine = claim.open(Machine::new(state.clone(), shared.clone()), opener).await?;
-            let serve = |router| settings.service(router, shared.clone(), state.clone());
+            let serve = |router: Arc<Router>| {
+                settings.service(
+                    Arc::new(router.with_holders(self.0.candidates.clone())),
+                    shared.clone(),
+                    state.clone(),
+                )
+            };
             home.host.open_group(group, machine, options, route::policy(settings.timeout), serve).await
         };
         let opened = opening.await;

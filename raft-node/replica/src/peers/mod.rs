@@ -2,6 +2,7 @@
 
 pub(crate) mod members;
 pub(crate) mod peer_changes;
+pub(crate) mod remote_group;
 pub(crate) mod route;
 pub(crate) mod survey;
 pub(crate) mod timekeeper;

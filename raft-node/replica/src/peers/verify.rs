@@ -6,11 +6,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::join_all;
-use raft_core::{LogIndex, Membership, NodeId};
+use raft_core::{GroupId, LogIndex, Membership, NodeId};
 use raft_node_api::facts::Facts;
 use raft_node_api::protocol::{NodeStatus, Request};
 use raft_node_api::{Consistency, RequestError};
-use raft_node_client::{Client, Error};
 use raft_node_runtime::Raft;
 use raft_node_runtime::cluster::route::{LONGEST_PAUSE, Repeat, Router};
 use raft_node_runtime::cluster::verify::{Checksums, against, await_checksum, await_replay, checksum, groups};
@@ -83,28 +82,24 @@ pub(crate) async fn verify(router: &Router, shared: &Shared) -> Result<LogIndex,
     compare(&members, id, router.policy.timeout, |member| status_of(router, shared, &members, member)).await
 }
 
-/// Compares the voters of the group of `client`. The node of `router` need not be one of them.
-///
-/// # Errors
-/// As for [`Replica::verify`](crate::Replica::verify).
-pub async fn verify_as_client(router: &Router, client: &Client) -> Result<LogIndex, VerifyError> {
-    let failed = |error| match error {
-        Error::BadRequest(why) | Error::ChangeRefused { later: false, why } => ReplicaError::Refused(why),
-        error => ReplicaError::Unavailable(error.to_string()),
-    };
-    let mut voters = client.current_status().await.map_err(failed)?.members;
+/// Compares the voters of a `group` that `router` reaches through its holders.
+pub(crate) async fn verify_remote(router: &Router, group: GroupId) -> Result<LogIndex, VerifyError> {
+    let ask = async |request, repeat| router.begin(repeat).at_leader(&request, &router.raft).await;
+    let status = ask(Request::Status { group }, Repeat::Harmless).await.map_err(ReplicaError::from)?;
+    let undecodable = |error| ReplicaError::Refused(format!("the group's status cannot be decoded: {error:?}"));
+    let mut voters = postcard::from_bytes::<NodeStatus>(&status).map_err(undecodable)?.members;
     voters.retain(|_, member| !member.is_learner());
     let members = voters
         .iter()
         .fold(Membership::of_voters(voters.keys().copied()), |all, (id, voter)| all.with_identity(*id, voter.identity));
-    let fetch = |member| status_in(router, client.group_id(), member);
+    let fetch = |member| status_in(router, group, member);
     let is_ready = async |member| await_replay(|| fetch(member), router.policy.timeout).await;
     join_all(members.members().into_iter().map(is_ready)).await;
     let id = rand::random();
-    match client.write(Entry::checksum(id)).await {
+    match ask(Request::Write { group, command: Entry::checksum(id) }, Repeat::Never).await {
+        Err(given_up) if given_up.doubt.is_none() => Err(ReplicaError::from(given_up).into()),
         // The members tell whether they have got the request.
-        Ok(_) | Err(Error::OutcomeUnknown { .. }) => compare(&members, id, router.policy.timeout, fetch).await,
-        Err(error) => Err(failed(error).into()),
+        _ => compare(&members, id, router.policy.timeout, fetch).await,
     }
 }
 

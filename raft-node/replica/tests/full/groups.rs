@@ -28,7 +28,7 @@ async fn cluster(nodes: u64) -> TestCluster<Calculator> {
 
 fn groups_of(cluster: &TestCluster<Calculator>, id: u64) -> Groups<Calculator> {
     let (_, settings) = ReplicaBuilder::<Calculator>::for_groups().timeout(TIMEOUT).with_home(<Calculator>::default());
-    Groups::new(&cluster.node(NodeId(id)).unwrap(), settings)
+    Groups::new(&cluster.node(NodeId(id)).unwrap(), settings, std::sync::Arc::new(|_| Vec::new()))
 }
 
 /// Opens the `group` on these nodes, which are its founders.

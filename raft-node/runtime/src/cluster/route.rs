@@ -1,7 +1,8 @@
 //! A node's way to the leader, which may be the node itself.
+//!
+//! The node's copy of a group knows the leader. Without such a copy, the node asks the group's [`Holders`].
 
 use std::net::{Ipv4Addr, SocketAddr};
-use std::sync::OnceLock;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -10,7 +11,7 @@ use raft_node_api::protocol::{Request, Response};
 use raft_node_api::{Consistency, RequestError};
 use raft_node_client::retry::{Failure, Retries, Retry, Rules, WaitsOut, judge};
 pub use raft_node_client::retry::{GivenUp, Repeat};
-use raft_node_client::{Dialler, Forwarder};
+use raft_node_client::{Candidates, Dialler, Forwarder, Holders};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout_at};
 
@@ -51,7 +52,7 @@ pub struct Router {
     pub dialler: Dialler,
     /// For calls to the members.
     pub forwarder: Forwarder,
-    detour: OnceLock<Box<dyn Fn() -> Vec<NodeId> + Send + Sync>>,
+    holders: Option<Holders>,
 }
 
 impl Router {
@@ -60,13 +61,16 @@ impl Router {
     pub fn new(raft: Raft, policy: Policy) -> Result<Self, StartError> {
         let dialler = raft.dialler().ok_or(StartError::NoClients)?;
         let forwarder = raft.forwarder().cloned().ok_or(StartError::Missing("accept_forwarding"))?;
-        Ok(Router { raft, policy, dialler, forwarder, detour: OnceLock::new() })
+        Ok(Router { raft, policy, dialler, forwarder, holders: None })
     }
 
-    /// Lets commands go on after the group has removed this node, or has stopped here. `nodes` names those that may lead
-    /// the group then, or none if the commands are to end. Only the first call counts.
-    pub fn set_detour(&self, nodes: impl Fn() -> Vec<NodeId> + Send + Sync + 'static) {
-        let _ = self.detour.set(Box::new(nodes));
+    /// A router that turns to the `candidates` where its own group cannot help: with requests for one other group, or with
+    /// commands after its group has removed this node, or has stopped here.
+    #[must_use]
+    pub fn with_holders(&self, candidates: Candidates) -> Self {
+        let Router { raft, policy, dialler, forwarder, .. } = self;
+        let holders = Some(Holders::new(candidates));
+        Router { raft: raft.clone(), policy: *policy, dialler: dialler.clone(), forwarder: forwarder.clone(), holders }
     }
 
     fn is_member(&self) -> bool {
@@ -176,14 +180,14 @@ impl Attempts<'_> {
     /// One attempt of [`at_leader`](Self::at_leader).
     pub async fn ask_leader(&self, request: &Request, here: &impl Proposer) -> Result<Bytes, Failure> {
         let mut leaders = self.router.raft.leader();
-        if leaders.has_changed().is_err() {
-            return Box::pin(self.ask_on_detour(request, Failure::Stopped)).await;
+        if request.group() != self.router.raft.group() || leaders.has_changed().is_err() {
+            return Box::pin(self.ask_holders(request, Failure::Stopped)).await;
         }
         let leader = *leaders.borrow_and_update();
         let leader = match leader {
             Some(leader) => leader,
             None if self.router.is_member() => return Err(Failure::NoLeader),
-            None => return Box::pin(self.ask_on_detour(request, Failure::NoLeader)).await,
+            None => return Box::pin(self.ask_holders(request, Failure::NoLeader)).await,
         };
         if leader == self.router.raft.id() {
             return match timeout_at(self.end, self.lead(request, here)).await {
@@ -202,19 +206,12 @@ impl Attempts<'_> {
         .await
     }
 
-    /// Offers a command to each node of the [detour](Router::set_detour). Without one, the attempt ends with `miss`.
-    async fn ask_on_detour(&self, request: &Request, mut failure: Failure) -> Result<Bytes, Failure> {
-        let detour = self.router.detour.get().filter(|_| matches!(request, Request::Write { .. }));
-        for node in detour.map_or_default(|nodes| nodes()) {
-            match judge(node, self.router.forwarder.ask(node, request, self.end).await) {
-                Err(
-                    other
-                    @ (Failure::NotLeader(..) | Failure::NoGroup(_) | Failure::Stopping(_) | Failure::NotSent(..)),
-                ) => failure = other,
-                outcome => return outcome,
-            }
-        }
-        Err(failure)
+    /// One attempt at the group's [holders](Router::with_holders). If there are none, it ends with `failure`.
+    async fn ask_holders(&self, request: &Request, failure: Failure) -> Result<Bytes, Failure> {
+        let Router { raft, forwarder, holders, .. } = self.router;
+        let goes_on = request.group() != raft.group() || matches!(request, Request::Write { .. });
+        let Some(holders) = holders.as_ref().filter(|_| goes_on) else { return Err(failure) };
+        holders.ask(forwarder, request, self.retries.rules, self.end).await.unwrap_or(Err(failure))
     }
 
     async fn lead(&self, request: &Request, here: &impl Proposer) -> Response {

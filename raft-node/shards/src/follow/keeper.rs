@@ -331,7 +331,6 @@ impl<A: Replicated> Keeper<A> {
             copies.set(self.shard, generation, CopyState::Failed(FailureKind::CannotOpen, error.to_string()));
         })?;
         self.host.spawn(replace_damaged_snapshot(self.shard, copy.raft().clone()));
-        crate::route::lead_on(&self.host, self.shard, &copy);
         copies.set(self.shard, generation, CopyState::Open(copy.clone()));
         self.stored.insert(generation);
         self.run = Run::Open { copy, priority };

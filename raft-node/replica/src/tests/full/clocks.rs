@@ -38,7 +38,7 @@ async fn a_group_with_a_deadline_sleeps_without_hearing_clocks_and_wakes_in_time
     let parts = || ReplicaBuilder::<Alarms>::for_groups().timeout(TIMEOUT).with_home(Alarms::<false>::default());
     let mut cluster = TestCluster::start_with(3, move |_| parts().0).await.unwrap();
     let ids = [1, 2, 3].map(NodeId);
-    let nodes = ids.map(|id| Groups::new(&cluster.node(id).unwrap(), parts().1));
+    let nodes = ids.map(|id| Groups::new(&cluster.node(id).unwrap(), parts().1, std::sync::Arc::new(|_| Vec::new())));
     let open = async |groups: &Groups<Alarms>| {
         let options = groups.options().founders(ids);
         groups.open(GroupId(1 << 32), options, Opener::in_memory(Alarms::default)).await.unwrap()

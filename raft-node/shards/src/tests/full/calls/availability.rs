@@ -100,3 +100,23 @@ async fn a_node_that_cannot_reach_its_advertised_address_verifies_its_own_copy()
     assert_eq!(only.shard(SHARD).submit(1).await, Ok(1));
     only.shard(SHARD).verify().await.unwrap();
 }
+
+/// The two nodes share no group but the home group.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_node_without_a_copy_reaches_a_shard_although_it_can_make_no_new_connection() {
+    let cluster = start_with(3, |_| builder().keep_changes(1 << 20)).await;
+    let (holders, others) = create(&node(&cluster, NodeId(1)), SHARD, 1).await;
+    for (before, id) in [0, 5].into_iter().zip(others) {
+        let caller = node(&cluster, id);
+        let forwarder = &caller.host.groups.home_router().forwarder;
+        forwarder.close().await;
+        assert!(forwarder.client(TIMEOUT).status(holders[0]).await.is_err(), "it cannot dial");
+
+        let shard = caller.shard(SHARD);
+        let mut changes = shard.changes().await.unwrap();
+        assert_eq!(shard.submit(5).await, Ok(before + 5));
+        assert_eq!(shard.query(()).await, Ok(before + 5));
+        assert_eq!(changes.next().await.unwrap().reply, Some(before + 5));
+        shard.verify().await.unwrap();
+    }
+}
