@@ -474,6 +474,7 @@ impl Admin<'_, '_> {
         match error {
             Error::Timeout { .. }
             | Error::OutcomeUnknown { .. }
+            | Error::NoSpace { .. }
             | Error::ChangeRefused { .. }
             | Error::BadRequest(_) => {
                 let said = format!("administrator: {what}: {error}");

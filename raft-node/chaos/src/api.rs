@@ -40,7 +40,9 @@ pub(crate) enum Failure {
 impl From<Error> for Failure {
     fn from(error: Error) -> Failure {
         match error {
-            Error::Timeout { .. } | Error::ChangeRefused { later: true, .. } => Failure::NotDone,
+            Error::Timeout { .. } | Error::NoSpace { .. } | Error::ChangeRefused { later: true, .. } => {
+                Failure::NotDone
+            }
             Error::OutcomeUnknown { .. } => Failure::InDoubt,
             _ => Failure::Other(error.to_string()),
         }

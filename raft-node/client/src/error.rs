@@ -44,7 +44,16 @@ pub enum Error {
     /// The node does not understand the request. Nothing happened.
     #[error("the node refuses the request: {0}")]
     BadRequest(String),
-    /// The leader refuses a change of the membership. Nothing happened.
+    /// The key-value store refuses a write for lack of space: on its disks, or within its quota. Nothing happened. The write
+    /// is accepted again when there is space.
+    #[error("refused: {why}")]
+    #[non_exhaustive]
+    NoSpace {
+        /// What is full, and the remedy.
+        why: String,
+    },
+    /// The leader refuses a change of the membership. Or a node refuses the raw bytes of a [`write`](crate::Client::write) or
+    /// a [`read`](crate::Client::read), by a rule of its program. Nothing happened.
     #[error("refused: {why}")]
     ChangeRefused {
         /// Whether it may be accepted later, without anybody doing anything.

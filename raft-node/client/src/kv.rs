@@ -86,8 +86,16 @@ impl Client {
         }
     }
 
-    /// Has a command carried out: within the session, and therefore once, unless sessions are off.
     async fn execute(&self, command: Command<'_>) -> Result<Reply, Error> {
+        self.carry_out(command).await.map_err(|error| match error {
+            // The store has no other reason to refuse one of its commands for now.
+            Error::ChangeRefused { later: true, why } => Error::NoSpace { why },
+            other => other,
+        })
+    }
+
+    /// Has a command carried out: within the session, and therefore once, unless sessions are off.
+    async fn carry_out(&self, command: Command<'_>) -> Result<Reply, Error> {
         command.check(MAX_VALUE_BYTES)?;
         let Some(session) = &self.inner.session else {
             return Ok(Reply::decode(&self.write(command.encode()).await?)?);

@@ -8,7 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use raft_core::NodeId;
 use raft_node_api::sessions::Route;
-use raft_node_client::protocol::{Request, Response};
+use raft_node_client::protocol::{MemberChange, Request, Response};
 use raft_node_client::{Consistency, Error};
 use testkit::Site;
 use testkit::scripted::Action::{HangUp, Ignore, Say, SayAndHangUp};
@@ -65,6 +65,20 @@ async fn what_is_refused_when_it_is_repeated_may_have_been_done() {
     let _nodes = [1, 2].map(|id| ScriptedNode::start(&site, id, script(writes.clone())));
     let outcome = Route::send(&client_with(&site, &[1, 2], |_| {}), Bytes::from_static(b"x")).await;
     assert!(matches!(&outcome, Err(Error::OutcomeUnknown { why }) if why.contains("2 bytes")), "{outcome:?}");
+}
+
+/// The response is the one that a node of 0.4.0 sends, too.
+#[tokio::test]
+async fn only_a_command_of_the_store_is_refused_for_lack_of_space() {
+    let site = Site::new();
+    let _node = ScriptedNode::start(&site, 1, |_| Say(Response::Refused { later: true, why: "full".into() }));
+    for client in [client_with(&site, &[1], |_| {}), without_sessions(&site, &[1])] {
+        assert_matches!(client.put(b"k", b"v").await, Err(Error::NoSpace { why, .. }) if why == "full");
+        assert_matches!(client.cas(b"k", 0, b"v").await, Err(Error::NoSpace { .. }));
+        assert_matches!(client.write(Bytes::new()).await, Err(Error::ChangeRefused { later: true, .. }));
+        let changed = client.change_membership(MemberChange::default()).await;
+        assert_matches!(changed, Err(Error::ChangeRefused { later: true, .. }));
+    }
 }
 
 /// A transfer without a target is not repeated after a lost reply: the next leader would hand over as well.

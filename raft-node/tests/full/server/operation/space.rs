@@ -56,8 +56,8 @@ async fn fill(client: &Client, bytes: usize) -> (u32, String) {
         }
         match puts.join_all().await.into_iter().find_map(Result::err) {
             None => (written, refused) = (written + batch, 0),
-            Some(Error::ChangeRefused { later: true, why }) if refused == 15 => return (written, why),
-            Some(Error::ChangeRefused { later: true, .. }) => {
+            Some(Error::NoSpace { why, .. }) if refused == 15 => return (written, why),
+            Some(Error::NoSpace { .. }) => {
                 refused += 1;
                 tokio::time::sleep(Duration::from_millis(200)).await;
             }
