@@ -43,7 +43,7 @@ impl ReplicaError {
         matches!(self, ReplicaError::OutcomeUnknown(_) | ReplicaError::ReplyLost(_))
     }
 
-    #[doc(hidden)]
+    /// Makes a [`Missed`](Self::Missed).
     pub fn missed(resume_after: LogIndex) -> Self {
         ReplicaError::Missed { resume_after }
     }
@@ -52,7 +52,6 @@ impl ReplicaError {
     /// attempt may have an effect.
     ///
     /// Invariant: once an attempt was in doubt, the request never ends with an error that rules out an effect.
-    #[doc(hidden)]
     #[must_use]
     pub fn after(self, doubt: Option<&str>) -> Self {
         match doubt {

@@ -23,6 +23,9 @@ fn text(error: impl Display) -> String {
 }
 
 /// `head`, and then the value.
+///
+/// # Errors
+/// The value cannot be encoded.
 pub fn encode<T: Serialize, const N: usize>(head: [u8; N], value: &T) -> Result<Vec<u8>, String> {
     let mut bytes = Vec::with_capacity(128);
     bytes.extend_from_slice(&head);
@@ -31,6 +34,9 @@ pub fn encode<T: Serialize, const N: usize>(head: [u8; N], value: &T) -> Result<
 }
 
 /// Decodes all of `data`. An unknown field is an error: the nodes that know it would come to another state.
+///
+/// # Errors
+/// The tag is missing, or the rest is no `T`.
 pub fn decode<T: DeserializeOwned>(tag: [u8; 4], mut data: impl Read) -> Result<T, String> {
     let mut found = [0; 4];
     data.read_exact(&mut found).map_err(text)?;
@@ -54,6 +60,9 @@ pub fn encode_reply<T: Serialize>(index: LogIndex, reply: &T) -> Vec<u8> {
 }
 
 /// Skips unknown fields, which the leader may have during an upgrade.
+///
+/// # Errors
+/// There is no reply, or it is no `T`.
 pub fn decode_reply<T: DeserializeOwned>(bytes: &[u8]) -> Result<(LogIndex, T), String> {
     match bytes.split_first_chunk() {
         Some((index, value)) if !value.is_empty() => {

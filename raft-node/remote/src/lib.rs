@@ -18,17 +18,17 @@
 //! ```
 //!
 //! The nodes decide with `ReplicaBuilder::serve_clients` what each client may do. `raft-node cert client` makes the
-//! certificate. The crates `raft-node` and `raft-node-replica` re-export all of this.
+//! certificate. The crates `raft-node` and `raft-node-replica` re-export all that a client needs.
+//!
+//! The public modules have what a `Remote` shares with the nodes: encodings, and the pool of sessions. A client needs none
+//! of them. Their bytes stay compatible, but their items may change with any release.
 #![forbid(unsafe_code)]
 
 // Each module imports only those above it.
 mod error;
-#[doc(hidden)]
 pub mod format;
-#[doc(hidden)]
 pub mod wire;
 
-#[doc(hidden)]
 pub mod change;
 pub mod sessions;
 

@@ -167,8 +167,8 @@ impl<C, R, Q, A> Remote<C, R, Q, A> {
         Remote { inner: inner.clone(), commands: PhantomData, queries: PhantomData }
     }
 
-    /// The same client, for other types.
-    #[doc(hidden)]
+    /// The same client, for other types, such as those of another version of the application.
+    #[must_use]
     pub fn with_types<Command, Reply, Query, Answer>(&self) -> Remote<Command, Reply, Query, Answer> {
         Remote { inner: self.inner.clone(), commands: PhantomData, queries: PhantomData }
     }

@@ -24,7 +24,9 @@ use crate::format;
 
 const SUBMIT: [u8; 4] = *b"\xf5rs1";
 const OPEN: [u8; 4] = *b"\xf5ro1";
+/// The tag of a query.
 pub const QUERY: [u8; 4] = *b"\xf5rq1";
+/// The tag of a poll for changes.
 pub const WATCH: [u8; 4] = *b"\xf5rw1";
 /// What all tags begin with.
 const FAMILY: [u8; 2] = *b"\xf5r";
@@ -46,7 +48,9 @@ pub fn is_remote(body: &[u8]) -> bool {
 /// The place of a command in a client's session.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Place {
+    /// The id of the session.
     pub session: u64,
+    /// It rises with each command of the session.
     pub serial: u64,
 }
 
@@ -55,10 +59,12 @@ pub struct Place {
 pub struct Submission<'a> {
     /// `None` asks for a session, and nothing is applied.
     pub place: Option<Place>,
+    /// From [`encode_command`].
     pub command: &'a [u8],
 }
 
 impl<'a> Submission<'a> {
+    /// The bytes to send.
     pub fn encode(&self) -> Bytes {
         match self.place {
             Some(Place { session, serial }) => {
@@ -68,6 +74,7 @@ impl<'a> Submission<'a> {
         }
     }
 
+    /// `None` if `body` is no submission.
     pub fn decode(body: &'a [u8]) -> Option<Self> {
         if let Some(command) = body.strip_prefix(&OPEN) {
             return Some(Submission { place: None, command });
@@ -80,12 +87,18 @@ impl<'a> Submission<'a> {
 }
 
 /// A caller's command, for a [`Submission`].
+///
+/// # Errors
+/// The command cannot be encoded.
 pub fn encode_command(command: &impl Serialize) -> Result<Vec<u8>, ReplicaError> {
     format::encode(format::COMMAND, command)
         .map_err(|why| ReplicaError::Refused(format!("the command cannot be encoded: {why}")))
 }
 
 /// The index and the reply of a command that was applied.
+///
+/// # Errors
+/// The reply is too long, or no `R`.
 pub fn decode_reply<R: DeserializeOwned>(reply: &[u8]) -> Result<(LogIndex, R), ReplicaError> {
     if reply.len() > REPLY_BYTES {
         return Err(ReplicaError::ReplyLost(format!("it has more than {REPLY_BYTES} bytes")));
@@ -94,18 +107,27 @@ pub fn decode_reply<R: DeserializeOwned>(reply: &[u8]) -> Result<(LogIndex, R), 
 }
 
 /// The body of a read with a caller's query.
+///
+/// # Errors
+/// The query is too long, or cannot be encoded.
 pub fn encode_query(query: &impl Serialize) -> Result<Vec<u8>, ReplicaError> {
     encode_within(QUERY_BYTES, &QUERY, query)
         .map_err(|why| ReplicaError::Refused(format!("the query cannot be encoded: {why}")))
 }
 
 /// Reads what [`encode_answer`] has written.
+///
+/// # Errors
+/// The answer is no `A`.
 pub fn decode_answer<A: DeserializeOwned>(answer: &[u8]) -> Result<(LogIndex, A), ReplicaError> {
     format::decode_reply(answer).map_err(|why| ReplicaError::Refused(format!("the answer cannot be decoded: {why}")))
 }
 
 /// Like [`format::decode`], for a client's bytes. A value that is nested too deeply would overflow the stack, which ends
 /// the process. The decoder's own limit does not count the variants of enums.
+///
+/// # Errors
+/// The value is nested too deeply, or no `T`.
 pub fn decode_untrusted<T: DeserializeOwned>(tag: [u8; 4], bytes: &[u8]) -> Result<T, String> {
     let value = bytes.strip_prefix(&tag).ok_or("it was not written by a `Remote` of this version")?;
     let mut skimming = rmp_serde::Deserializer::from_read_ref(value);
@@ -120,11 +142,17 @@ pub fn decode_untrusted<T: DeserializeOwned>(tag: [u8; 4], bytes: &[u8]) -> Resu
 }
 
 /// The answer to a query that has read the state at `index`.
+///
+/// # Errors
+/// The answer is too long, or cannot be encoded.
 pub fn encode_answer<T: Serialize>(index: LogIndex, answer: &T) -> Result<Vec<u8>, String> {
     encode_within(ANSWER_BYTES, &index.0.to_le_bytes(), answer)
 }
 
 /// Like [`format::encode`], but gives up beyond `limit` bytes.
+///
+/// # Errors
+/// The value is too long, or cannot be encoded.
 pub fn encode_within<T: Serialize>(limit: usize, head: &[u8], value: &T) -> Result<Vec<u8>, String> {
     let mut out = Limited { bytes: Vec::with_capacity(128), limit, is_full: false };
     out.bytes.extend_from_slice(head);
