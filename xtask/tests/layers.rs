@@ -61,6 +61,7 @@ fn replica_imports_point_one_way() {
         "port",
         "handle",
         "settings",
+        "start",
         "builder",
         "groups",
         "testing",

@@ -24,6 +24,8 @@ mod port;
 mod handle;
 mod settings;
 
+mod start;
+
 mod builder;
 
 #[doc(hidden)]

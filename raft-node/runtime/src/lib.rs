@@ -57,6 +57,7 @@ pub use node::backup::directory::{back_up, back_up_group};
 pub use node::builder::Builder;
 pub use node::node_builder::NodeBuilder;
 pub use node::recover::Survivor;
+pub use node::settings::{NodeSettings, ScrubPass};
 pub use node::shortfall::Shortfall;
 pub use node::stopped::StoredLog;
 pub use node_handle::Node;

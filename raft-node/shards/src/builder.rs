@@ -5,9 +5,11 @@ use std::path::Path;
 use std::sync::Arc;
 
 use raft_node_api::{MemberInfo, ShardId};
-use raft_node_replica::groups::{self, GroupSettings, Groups, Opener};
-use raft_node_replica::{App, AppError, Call, DiskApp, OnDisk, Queries, Replica, ReplicaBuilder, Replicated};
-use raft_node_runtime::{GroupError, StartError, Survivor};
+use raft_node_replica::groups::{Groups, Opener, ReplicaSettings, StartFailure};
+use raft_node_replica::{App, AppError, Call, DiskApp, OnDisk, Queries, Replicated};
+#[cfg(doc)]
+use raft_node_replica::{Replica, ReplicaBuilder};
+use raft_node_runtime::{GroupError, NodeSettings, StartError, Survivor};
 use tokio::sync::{Mutex, watch};
 
 use crate::copies::Copies;
@@ -21,14 +23,8 @@ use crate::steps::Own;
 /// Collects what a node of [`Shards`] needs. That is what a [`ReplicaBuilder`] needs, and its settings hold for each shard.
 #[must_use = "a builder does nothing until it is started"]
 pub struct ShardsBuilder<A> {
-    base: ReplicaBuilder<A>,
-    open: Open<A>,
-    zone: Option<String>,
-}
-
-/// What is added to the home group once that runs.
-pub(crate) struct Rest<A> {
-    settings: GroupSettings<A>,
+    pub(crate) node: NodeSettings,
+    pub(crate) replica: ReplicaSettings<A>,
     open: Open<A>,
     zone: Option<String>,
 }
@@ -61,10 +57,10 @@ impl<D: DiskApp> Shards<OnDisk<D>> {
 
 impl<A: Replicated> ShardsBuilder<A> {
     fn new(open: Open<A>) -> Self {
-        ShardsBuilder { base: ReplicaBuilder::for_groups(), open, zone: None }
+        ShardsBuilder { node: NodeSettings::default(), replica: ReplicaSettings::default(), open, zone: None }
     }
 
-    raft_node_replica::builder_setters!(base);
+    raft_node_replica::replica_setters!();
 
     /// Names what this node shares with others that may fail together with it, such as a rack. The copies of a shard go to
     /// different zones. A name has up to 63 letters, digits, `-`, `_` or `.`. By default a node shares a zone with no other.
@@ -77,7 +73,7 @@ impl<A: Replicated> ShardsBuilder<A> {
     where
         A::State: Queries,
     {
-        groups::answer_queries(&mut self.base);
+        self.replica.answer_queries();
         self
     }
 
@@ -88,7 +84,7 @@ impl<A: Replicated> ShardsBuilder<A> {
     /// changes the members of a shard, or removes or demotes a node that has copies. Every client can ask where the copies
     /// are, and which troubles the node sees.
     pub fn serve_clients(
-        self,
+        mut self,
         allows: impl Fn(&str, Option<ShardId>, Call<'_, A::Command, <A::State as Queries>::Query>) -> bool
         + Send
         + Sync
@@ -97,16 +93,9 @@ impl<A: Replicated> ShardsBuilder<A> {
     where
         A::State: Queries,
     {
-        let base = self.base.serve_clients_of_groups(move |name, group, call| {
-            allows(name, ShardId::of(group).map(|(shard, _)| shard), call)
-        });
-        ShardsBuilder { base, ..self }
-    }
-
-    /// See [`ReplicaBuilder::metrics`].
-    #[cfg(feature = "monitoring")]
-    pub fn metrics(self, address: std::net::SocketAddr) -> Self {
-        ShardsBuilder { base: self.base.metrics(address), ..self }
+        self.replica
+            .serve_clients(move |name, group, call| allows(name, ShardId::of(group).map(|(shard, _)| shard), call));
+        self
     }
 
     /// Starts the node, and returns when it listens. It opens its copies in the background, and calls wait for that. Its
@@ -116,8 +105,7 @@ impl<A: Replicated> ShardsBuilder<A> {
     /// Nothing is left running. The message says what to mend. The node does not start if one of its copies requires a newer
     /// [version](App::VERSION) of the application, or the agreed time that this program lacks.
     pub async fn start(self) -> Result<Shards<A>, StartError> {
-        let (home, rest) = self.split()?;
-        rest.start(home.start().await?).await
+        Ok(self.launch().await?)
     }
 
     /// Opens a stopped node, to make it the only voter of the home group after most nodes are lost: see
@@ -126,43 +114,16 @@ impl<A: Replicated> ShardsBuilder<A> {
     /// # Errors
     /// As there.
     pub async fn survivor_async(self) -> Result<Survivor, StartError> {
-        self.split()?.0.survivor_async().await
+        Groups::survivor(self.node, &self.replica, Map::default()).await
     }
 
-    /// The builder of the home group, and the rest.
-    pub(crate) fn split(self) -> Result<(ReplicaBuilder<Map>, Rest<A>), StartError> {
+    async fn launch(self) -> Result<Shards<A>, StartFailure> {
         if let Some(Err(why)) = self.zone.as_deref().map(MemberInfo::check_name) {
-            return Err(StartError::Setting(format!("`zone` {why}")));
+            return Err(StartError::Setting(format!("`zone` {why}")).into());
         }
-        let (home, settings) = self.base.with_home(Map::default());
-        Ok((home, Rest { settings, open: self.open, zone: self.zone }))
-    }
-}
-
-impl<A: Replicated> Shards<A> {
-    /// Like [`Replica::start_with_repair`]. The files of a damaged node are set aside only after each of its shards has
-    /// committed its removal, and the home group last. The node then comes back, and gets new copies.
-    ///
-    /// # Errors
-    /// As for [`ShardsBuilder::start`]. If the error is about damage, the log says why there was no repair, and names the
-    /// shard that needs this node.
-    pub async fn start_with_repair(mut builder: impl FnMut() -> ShardsBuilder<A>) -> Result<Self, StartError> {
-        let mut last = None;
-        let home = Replica::try_start_with_repair(|| {
-            let (home, rest) = builder().split()?;
-            last = Some(rest);
-            Ok(home)
-        });
-        let home = home.await?;
-        last.ok_or(StartError::Died)?.start(home).await
-    }
-}
-
-impl<A: Replicated> Rest<A> {
-    /// Stops the `home` group if it fails.
-    pub(crate) async fn start(self, home: Replica<Map>) -> Result<Shards<A>, StartError> {
         let known = watch::Sender::default();
-        let groups = Groups::new(&home, self.settings, candidates(known.subscribe(), home.raft().clone()));
+        let candidates = |home| candidates(known.subscribe(), home);
+        let (groups, home) = Groups::start(self.node, self.replica, Map::default(), candidates).await?;
         let host = Arc::new(Host {
             own: Own { id: home.id(), disk: groups.node().disk_id() },
             zone: self.zone,
@@ -179,7 +140,24 @@ impl<A: Replicated> Rest<A> {
             Ok(follower) => Ok(Shards::new(host, follower)),
             Err(error) => {
                 let _ = host.home.shutdown().await;
-                Err(if let GroupError::Start(error) = error { error } else { StartError::Died })
+                Err(if let GroupError::Start(error) = error { error } else { StartError::Died }.into())
+            }
+        }
+    }
+}
+
+impl<A: Replicated> Shards<A> {
+    /// Like [`Replica::start_with_repair`]. The files of a damaged node are set aside only after each of its shards has
+    /// committed its removal, and the home group last. The node then comes back, and gets new copies.
+    ///
+    /// # Errors
+    /// As for [`ShardsBuilder::start`]. If the error is about damage, the log says why there was no repair, and names the
+    /// shard that needs this node.
+    pub async fn start_with_repair(mut builder: impl FnMut() -> ShardsBuilder<A>) -> Result<Self, StartError> {
+        loop {
+            match builder().launch().await {
+                Ok(shards) => return Ok(shards),
+                Err(failure) => failure.prepare_repair().await?,
             }
         }
     }

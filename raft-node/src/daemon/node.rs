@@ -9,11 +9,13 @@ use anyhow::{Context as _, Result};
 use raft_net::TlsIdentity;
 use raft_node::config::NodeConfig;
 use raft_node::kv::{KvIdentity, KvStore};
-use raft_node::{Builder, Damage, Fatal, Raft};
+use raft_node::{Damage, Fatal, GroupOptions};
 use raft_node_client::Dialler;
 use raft_node_cluster::node::{ClusterNode, Repairs, Settings};
 use raft_node_kv::commands::Phase;
 use raft_node_kv::service::{Bootstrap, KvService, Rules};
+use raft_node_runtime::NodeSettings;
+use raft_storage::Identity;
 use tokio::sync::{oneshot, watch};
 
 use super::certificates::Certificates;
@@ -225,7 +227,7 @@ async fn start(
         let kv_service = KvService::new(router, watched, rules, services.duties.clone(), bootstrap);
         services.application.kv_service.get_or_init(|| kv_service).clone()
     };
-    let kv_service = node.start(builder(config, store).tls(tls), serve).await?;
+    let kv_service = node.start(node_settings(config, tls, &store), store, serve).await?;
 
     let (raft, id) = (kv_service.raft(), config.id);
     let address = raft.address().unwrap_or(config.listen);
@@ -246,38 +248,39 @@ async fn start(
     Ok(kv_service)
 }
 
-/// Describes the Raft around the `store`.
-fn builder(config: &NodeConfig, store: KvStore) -> Builder<KvStore> {
-    let mut storage = raft_storage::StoreOptions::default();
-    storage.engine = config.engine;
-    storage.journal.direct_io = config.direct_io;
-
+/// Describes the node around the `store`.
+fn node_settings(config: &NodeConfig, tls: TlsIdentity, store: &KvStore) -> NodeSettings {
     let mut settings = config.raft.clone();
     if config.etcd.is_some() || store.monitor().progress().borrow().phase != Phase::Off {
         // Watchers at the followers wait for this news.
         settings.commit_notification_delay = Duration::ZERO;
     }
-    let scrub = store.scrub();
-    let drop_in = config.drop_in.as_ref();
-    Raft::builder(store)
-        .scrub(config.scrub_bytes_per_second, config.scrub_pause)
-        .scrub_also(scrub)
-        .listen(config.listen)
-        .listen_at_each(drop_in.map_or_default(|drop_in| drop_in.peer_listeners.clone()))
-        .net_settings(config.net_settings())
-        .peers(config.peers.clone())
-        .name(config.name.clone())
-        .join(config.join)
-        .unreachable(drop_in.is_some_and(|drop_in| drop_in.peer_trust.check().is_err()))
-        .snapshot_policy(config.snapshot.clone())
-        .storage_options(storage)
-        .timings(config.timings)
-        .advice(advice::of(config))
-        .tune(move |config| {
-            // The seed of the timeouts stays the one that the builder drew.
-            let seed = config.seed;
-            // Another node may forward a transaction that is longer than any native command.
-            let max_entry_bytes = settings.max_entry_bytes.max(config.max_entry_bytes);
-            *config = raft_core::Config { seed, max_entry_bytes, ..settings };
-        })
+    let tune = move |config: &mut raft_core::Config| {
+        // The seed of the timeouts stays the one that was drawn.
+        let seed = config.seed;
+        // Another node may forward a transaction that is longer than any native command.
+        let max_entry_bytes = settings.max_entry_bytes.max(config.max_entry_bytes);
+        *config = raft_core::Config { seed, max_entry_bytes, ..settings };
+    };
+    let mut node = NodeSettings::default();
+    node.identity = Some(Identity::new(&config.cluster, config.id));
+    node.name.clone_from(&config.name);
+    node.data_dir = Some(config.data_dir.clone());
+    node.listen = Some(config.listen);
+    if let Some(drop_in) = &config.drop_in {
+        node.listen_at_each.clone_from(&drop_in.peer_listeners);
+        node.is_unreachable = drop_in.peer_trust.check().is_err();
+    }
+    node.tls = Some(tls);
+    node.peers.clone_from(&config.peers);
+    node.net = config.net_settings();
+    node.storage.engine = config.engine;
+    node.storage.journal.direct_io = config.direct_io;
+    node.scrub_rate = config.scrub_bytes_per_second;
+    node.scrub_pause = config.scrub_pause;
+    node.scrub_also = Some(Box::new(store.scrub()));
+    node.home = GroupOptions::new().join(config.join).snapshot_policy(config.snapshot.clone()).tune(tune);
+    node.timings = config.timings;
+    node.advice = advice::of(config);
+    node
 }

@@ -32,7 +32,7 @@ use raft_node_runtime::cluster::route::{Policy, Router};
 use raft_node_runtime::layout::Layout;
 use raft_node_runtime::repair::{Cause, Repair};
 use raft_node_runtime::server::{Service, ServiceLimits};
-use raft_node_runtime::{Builder, Node, Raft, StartError};
+use raft_node_runtime::{Builder, Node, NodeSettings, Raft, StartError};
 pub use service::{FutureResponse, GroupService};
 use tasks::Tasks;
 use tokio::sync::{oneshot, watch};
@@ -116,20 +116,22 @@ impl ClusterNode {
     /// The Raft is not left running.
     pub async fn start<M: StateMachine, S: GroupService>(
         &self,
-        builder: Builder<M>,
+        mut node: NodeSettings,
+        machine: M,
         serve: impl FnOnce(Arc<Router>) -> Arc<S>,
     ) -> Result<Arc<S>, StartError> {
-        let Settings { id, cluster, data_dir, tls, .. } = &self.settings;
-        let mut builder = builder.identity(*id, cluster).data_dir(data_dir).renewed_tls(tls.clone());
+        let Settings { data_dir, tls, .. } = &self.settings;
+        node.renewed_tls = Some(tls.clone());
         if self.repair.joins() {
-            builder = builder.join(true);
+            node.change_home(|home| home.join(true));
         }
-        if builder.has_other_groups() {
+        if node.has_other_groups {
             // Until its groups are open, the node must not tell clients that there are none.
             self.resolve_with(|_, _| Err(Response::NotLeader { hint: None }));
         }
         #[cfg(feature = "monitoring")]
-        let priority = builder.config()?.priority;
+        let priority = node.home_config()?.priority;
+        let builder = Builder::new(node, machine);
 
         // The port answers before the start returns, for which a lone founder takes seconds. It runs on the thread of
         // the node's loop, while the service is made here, so that its tasks stay off that thread.

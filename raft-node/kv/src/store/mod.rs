@@ -92,7 +92,7 @@ impl KvStore {
         self.backend.monitor().clone()
     }
 
-    /// One pass over the store's files, for [`Builder::scrub_also`](raft_node_runtime::Builder::scrub_also).
+    /// One pass over the store's files, for [`NodeSettings::scrub_also`](raft_node_runtime::NodeSettings::scrub_also).
     #[doc(hidden)]
     pub fn scrub(&self) -> impl FnMut(Pace<'_>) -> bool + Send + use<> {
         self.backend.scrub()

@@ -1,21 +1,20 @@
 //! Many replicas on one node: each is a group beside the node's home group. For `raft-node-shards`; not a stable API.
 //!
-//! [`ReplicaBuilder::with_home`] splits a builder into that of the home group and the [`GroupSettings`]. Once the home group
-//! runs, [`Groups`] opens and deletes the others.
+//! [`Groups::start`] starts the node with its home group. [`Groups`] then opens and deletes the others.
 
 mod calls;
 mod folder;
 mod members;
-pub mod setters;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::num::NonZero;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::{fmt, io};
 
 use parking_lot::Mutex;
-use raft_core::{Config, GroupId, Term};
+use raft_core::{GroupId, Term};
 use raft_node_api::StateMachine;
 use raft_node_api::protocol::{Request, Response};
 use raft_node_client::Candidates;
@@ -23,14 +22,13 @@ use raft_node_cluster::node::{ClusterNode, FutureResponse};
 use raft_node_runtime::cluster::route::Router;
 use raft_node_runtime::cluster::status::shards::Report;
 use raft_node_runtime::cluster::trouble::FailureKind;
-use raft_node_runtime::{Fatal, GroupError, GroupOptions, StartError};
+use raft_node_runtime::{Fatal, GroupError, GroupOptions, NodeSettings, Raft, StartError, Survivor};
 use tokio::sync::{Semaphore, oneshot, watch};
 
 use self::folder::Folder;
 use crate::application::app::App;
 use crate::application::marker::Owner;
 use crate::application::replicated::{Replicated, State};
-use crate::builder::ReplicaBuilder;
 use crate::error::ReplicaError;
 use crate::handle::{Node, Replica};
 pub use crate::machine::opener::Opener;
@@ -38,40 +36,16 @@ use crate::machine::opener::blocking;
 use crate::machine::{Failure, Machine};
 pub use crate::peers::remote_group::RemoteGroup;
 use crate::peers::{route, timekeeper};
-use crate::port::rights::Queries;
-use crate::settings::ReplicaSettings;
-use crate::state::checksums::Mode;
+pub use crate::settings::ReplicaSettings;
+pub use crate::start::StartFailure;
+use crate::start::{HomeGroup, identify};
 use crate::state::home::Home;
 use crate::state::shared::Shared;
 
+/// Most threads that share the applications of a node.
+const MOST_APPLIER_THREADS: usize = 16;
 /// Most applications that are being opened at a time. Each takes one of the runtime's threads for blocking work.
 const OPENED_AT_A_TIME: usize = 16;
-
-/// What a builder has said about the replicas beside the home group.
-pub struct GroupSettings<A>(ReplicaSettings<A>);
-
-impl<A: Replicated> ReplicaBuilder<A> {
-    /// A builder without an application, which only collects the settings for [`with_home`](Self::with_home).
-    #[doc(hidden)]
-    pub fn for_groups() -> Self {
-        ReplicaBuilder::new(Opener::missing())
-    }
-
-    /// The builder of a node whose home group runs `home`, and the settings of the node's other groups.
-    #[doc(hidden)]
-    pub fn with_home<H: App>(self, home: H) -> (ReplicaBuilder<H>, GroupSettings<A>) {
-        let of_shards = Home::new(A::VERSION);
-        let opener = Opener::in_memory(|| home).beside_copies_of::<A>(of_shards.required_version.clone());
-        let (builder, settings) = self.into_home(opener);
-        builder.shared.home.get_or_init(|| of_shards);
-        (builder, GroupSettings(settings))
-    }
-}
-
-/// Has the groups of a node answer the queries of its own program and of other nodes. That admits no client.
-pub fn answer_queries<A: Replicated<State: Queries>>(builder: &mut ReplicaBuilder<A>) {
-    builder.settings.rights.answer_members();
-}
 
 /// The kind of the `failure` that has stopped a `replica`.
 pub fn failure_kind<A: Replicated>(replica: &Replica<A>, failure: &Fatal) -> FailureKind {
@@ -89,6 +63,8 @@ pub struct Groups<A>(Arc<Inner<A>>);
 struct Inner<A> {
     home: Arc<Node>,
     node: raft_node_runtime::Node,
+    dir: PathBuf,
+    options: Box<dyn Fn() -> GroupOptions + Send + Sync>,
     settings: ReplicaSettings<A>,
     opening: Semaphore,
     /// The groups whose folders are being worked on.
@@ -111,10 +87,25 @@ impl<A> Drop for Claim<A> {
 }
 
 impl<A: Replicated> Groups<A> {
-    /// To be called once for a node, with the replica whose builder came with these `settings`. `candidates` names the nodes
-    /// to ask for a group that has no copy here, or no longer.
-    pub fn new<H: Replicated>(home: &Replica<H>, settings: GroupSettings<A>, candidates: Candidates) -> Self {
-        let home = home.node.clone();
+    /// Starts a node whose home group runs `home`, and whose other groups get these `settings`. Returns the home group, too.
+    ///
+    /// `candidates` gets the home group, and makes what names the nodes to ask for a group that has no copy here.
+    ///
+    /// # Errors
+    /// Nothing is left running.
+    pub async fn start<H: App>(
+        mut node: NodeSettings,
+        settings: ReplicaSettings<A>,
+        home: H,
+        candidates: impl FnOnce(Raft) -> Candidates,
+    ) -> Result<(Self, Replica<H>), StartFailure> {
+        node.has_other_groups = true;
+        node.applier_threads = std::thread::available_parallelism().map_or(1, NonZero::get).min(MOST_APPLIER_THREADS);
+        identify(&mut node)?;
+        let dir = node.data_dir()?.to_owned();
+        let options = Box::new(node.options_as_at_home()?);
+        let replica = Self::home_group(&settings, home).start(node).await?;
+        let home = replica.node.clone();
         let node = home.host.node().expect("a replica exists only after its node has started").clone();
         if A::USES_TIME {
             let (sender, jumps) = watch::channel(());
@@ -123,15 +114,37 @@ impl<A: Replicated> Groups<A> {
             home.host.spawn(async move { timekeeper::jumps::watch(&router, &shared.clock, sender).await });
         }
         let opening = Semaphore::new(OPENED_AT_A_TIME);
-        Groups(Arc::new(Inner {
+        let inner = Inner {
             home,
             node,
-            settings: settings.0,
+            dir,
+            options,
+            settings,
             opening,
             busy: Mutex::default(),
-            candidates,
+            candidates: candidates(replica.raft().clone()),
             remotes: Mutex::default(),
-        }))
+        };
+        Ok((Groups(Arc::new(inner)), replica))
+    }
+
+    /// Opens the home group of such a node for a recovery: see [`ReplicaBuilder::survivor_async`](crate::ReplicaBuilder::survivor_async).
+    ///
+    /// # Errors
+    /// As there.
+    pub async fn survivor(
+        node: NodeSettings,
+        settings: &ReplicaSettings<A>,
+        home: impl App,
+    ) -> Result<Survivor, StartError> {
+        let home = Self::home_group(settings, home);
+        blocking(|| home.survivor(node)).await
+    }
+
+    fn home_group<H: App>(settings: &ReplicaSettings<A>, home: H) -> HomeGroup<H> {
+        let shards = Home::new(A::VERSION);
+        let opener = Opener::in_memory(|| home).beside_copies_of::<A>(shards.required_version.clone());
+        HomeGroup { settings: settings.of_home(), opener, shards: Some(shards) }
     }
 
     pub fn node(&self) -> &raft_node_runtime::Node {
@@ -149,7 +162,7 @@ impl<A: Replicated> Groups<A> {
 
     /// The folder with the files of a group's application.
     pub fn folder(&self, group: GroupId) -> PathBuf {
-        Folder::of(&self.0.home.dir, group).path
+        Folder::of(&self.0.dir, group).path
     }
 
     /// See [`ClusterNode::resolve_with`].
@@ -172,21 +185,14 @@ impl<A: Replicated> Groups<A> {
     /// Sets what tells clients of the shards, and tells the home group which nodes have copies. Until then both wait. Only
     /// the first call has an effect.
     pub fn report_with(&self, report: impl Fn() -> Result<Report, ReplicaError> + Send + Sync + 'static) {
-        if let Some(home) = self.0.home.shared.home.get() {
+        if let Some(home) = self.0.home.shared.home.as_ref() {
             home.reporter.get_or_init(|| Box::new(report));
         }
     }
 
     /// Options with the builder's snapshot policy and its settings of the protocol.
     pub fn options(&self) -> GroupOptions {
-        let home = self.0.home.config.clone();
-        let as_at_home = move |config: &mut Config| {
-            let (seed, align_timers, keep_spare_entries) =
-                (config.seed, config.align_timers, config.keep_spare_entries);
-            let commit_notification_delay = config.commit_notification_delay.max(home.commit_notification_delay);
-            *config = Config { seed, align_timers, keep_spare_entries, commit_notification_delay, ..home };
-        };
-        GroupOptions::new().snapshot_policy(self.0.settings.snapshots.clone()).tune(as_at_home)
+        (self.0.options)()
     }
 
     /// Opens the replica of a group. Its [`shutdown`](Replica::shutdown) closes only that group.
@@ -248,7 +254,7 @@ impl<A: Replicated> Groups<A> {
     /// # Errors
     /// The files cannot be removed.
     pub async fn finish_deletions(&self) -> Result<(), GroupError> {
-        let dir = self.0.home.dir.clone();
+        let dir = self.0.dir.clone();
         let unfinished =
             blocking(move || Folder::all_unfinished(&dir).map_err(|source| StartError::data_dir(&dir, source)));
         for group in unfinished.await? {
@@ -270,7 +276,7 @@ impl<A: Replicated> Groups<A> {
         if !self.0.busy.lock().insert(group) {
             return Err(GroupError::Exists { group });
         }
-        let claim = Claim { groups: self.clone(), group, folder: Folder::of(&self.0.home.dir, group) };
+        let claim = Claim { groups: self.clone(), group, folder: Folder::of(&self.0.dir, group) };
         match self.node().group(group).await {
             Ok(_) => return Err(GroupError::Exists { group }),
             Err(GroupError::Unknown { .. }) => {}
@@ -286,12 +292,8 @@ impl<A: Replicated> Groups<A> {
     }
 
     fn shared(&self) -> Arc<Shared> {
-        let shared = Shared::new(A::VERSION, A::USES_TIME);
-        shared.checksums.set_mode(Mode::Replaying);
-        shared.feed.keep(self.0.settings.kept_change_bytes);
-        if let Some(home) = self.0.home.shared.home.get() {
-            shared.required_on_node.get_or_init(|| home.required_version.clone());
-        }
+        let mut shared = self.0.settings.shared();
+        shared.required_on_node = self.0.home.shared.home.as_ref().map(|home| home.required_version.clone());
         let of_home = &self.0.home.shared.clock;
         shared.clock.set_offset(of_home.offset());
         if let Some(jumps) = of_home.jumps.get() {
@@ -323,27 +325,17 @@ impl<A: Replicated> Groups<A> {
             Err(_) => claim.end_creation().await,
         };
         let service = opened?;
-        let node = Node::new(service.router.clone(), shared, home.host.clone(), home.dir.clone(), home.config.clone());
-        let replica = Replica::new(node, state);
-        let mut other_groups = home.other_groups.lock();
-        // Only before the list would grow, so that opening a group does not look at all others.
-        if other_groups.len() == other_groups.capacity() {
-            other_groups.retain(|other| other.strong_count() > 0);
-            let left = other_groups.len();
-            other_groups.reserve(left);
-        }
-        other_groups.push(Arc::downgrade(&replica.node));
-        Ok(replica)
+        Ok(Replica::new(Node::new(service.router.clone(), shared, home.host.clone()), state))
     }
 }
 
 impl<A: Replicated> Claim<A> {
-    async fn open(&self, mut machine: Machine<A>, opener: Opener<A>) -> Result<Machine<A>, GroupError> {
+    async fn open(&self, machine: Machine<A>, opener: Opener<A>) -> Result<Machine<A>, GroupError> {
         self.with_folder(|folder| folder.create(A::IS_ON_DISK)).await?;
         // The semaphore is never closed.
         let _place = self.groups.0.opening.acquire().await;
         let dir = self.folder.path.clone();
-        Ok(blocking(move || opener.catching_panics().open(&mut machine, &dir, Owner::Replica).map(|_| machine)).await?)
+        Ok(blocking(move || opener.catching_panics().open(machine, &dir, Owner::Replica)).await?.0)
     }
 
     async fn has_log(&self) -> Result<bool, GroupError> {
@@ -379,11 +371,5 @@ impl<A> Clone for Groups<A> {
 impl<A> fmt::Debug for Groups<A> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Groups").field("node", &self.0.node.id()).finish_non_exhaustive()
-    }
-}
-
-impl<A> fmt::Debug for GroupSettings<A> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("GroupSettings").finish_non_exhaustive()
     }
 }

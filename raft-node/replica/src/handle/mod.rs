@@ -5,12 +5,11 @@ pub(crate) mod leadership;
 
 use std::fmt;
 use std::net::SocketAddr;
-use std::path::{Path, PathBuf};
-use std::sync::{Arc, Weak};
+use std::path::Path;
+use std::sync::Arc;
 
 use bytes::Bytes;
-use parking_lot::Mutex;
-use raft_core::{Config, GroupId, LogIndex, NodeId};
+use raft_core::{GroupId, LogIndex, NodeId};
 use raft_node_cluster::node::ClusterNode;
 use raft_node_remote::sessions::Pool;
 use raft_node_runtime::cluster::route::{Attempts, Repeat, Router};
@@ -46,43 +45,13 @@ pub(super) struct Node {
     pub(super) shared: Arc<Shared>,
     pub(super) sessions: Pool,
     pub(super) versions: Gate,
-    /// The node's data directory, and the settings of the protocol in its home group.
-    pub(super) dir: PathBuf,
-    pub(super) config: Config,
-    pub(super) host: Arc<ClusterNode>,
-    pub(super) metrics_address: Option<SocketAddr>,
-    /// In the home group: the replicas of the node's other groups, whose clocks a test cluster sets.
-    pub(super) other_groups: Mutex<Vec<Weak<Node>>>,
+    pub(crate) host: Arc<ClusterNode>,
+    pub(crate) metrics_address: Option<SocketAddr>,
 }
 
 impl Node {
-    pub(super) fn new(
-        router: Arc<Router>,
-        shared: Arc<Shared>,
-        host: Arc<ClusterNode>,
-        dir: PathBuf,
-        config: Config,
-    ) -> Self {
-        let (sessions, versions) = (Pool::default(), Gate::default());
-        Node {
-            router,
-            shared,
-            sessions,
-            versions,
-            dir,
-            config,
-            host,
-            metrics_address: None,
-            other_groups: Mutex::default(),
-        }
-    }
-
-    /// This replica, and those that are open beside it.
-    pub(super) fn with_other_groups(self: &Arc<Self>) -> Vec<Arc<Node>> {
-        let mut all: Vec<_> = self.other_groups.lock().iter().filter_map(Weak::upgrade).collect();
-        all.retain(|other| other.router.raft.watch().has_changed().is_ok());
-        all.push(self.clone());
-        all
+    pub(crate) fn new(router: Arc<Router>, shared: Arc<Shared>, host: Arc<ClusterNode>) -> Self {
+        Node { router, shared, sessions: Pool::default(), versions: Gate::default(), host, metrics_address: None }
     }
 
     /// Whether the node ends with this replica. A shard's does not.

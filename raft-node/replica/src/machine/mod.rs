@@ -239,7 +239,7 @@ impl<A: Application> Machine<A> {
             && required_version > self.shared.events.required_version()
         {
             marker.raise(required_version);
-            if let Some(of_node) = self.shared.required_on_node.get() {
+            if let Some(of_node) = self.shared.required_on_node.as_ref() {
                 of_node.raise(required_version);
             }
         }

@@ -44,11 +44,6 @@ impl<D: DiskApp> Opener<OnDisk<D>> {
 }
 
 impl<A: Replicated> Opener<A> {
-    /// For a builder that is never started itself.
-    pub(crate) fn missing() -> Self {
-        Opener(Box::new(|_| Err(StartError::Missing("application"))))
-    }
-
     /// The same for a home group, which is not opened if the application `S` is too old for a copy in its directory. What
     /// the copies require is noted in `required`.
     pub(crate) fn beside_copies_of<S: Replicated>(self, required: RequiredVersion) -> Self {
@@ -69,12 +64,17 @@ impl<A: Replicated> Opener<A> {
 
     /// Puts the application into the `machine`, unless the directory has another owner, or the program is too old for
     /// it. Blocks.
-    pub(crate) fn open(self, machine: &mut Machine<A>, dir: &Path, owner: Owner) -> Result<Arc<Marker>, StartError> {
+    pub(crate) fn open(
+        self,
+        mut machine: Machine<A>,
+        dir: &Path,
+        owner: Owner,
+    ) -> Result<(Machine<A>, Arc<Marker>), StartError> {
         let marker = Arc::new(Marker::read(dir, owner)?);
         check_time::<A>(marker.requires_time())?;
         check_version::<A>(marker.required_version())?;
         machine.open((self.0)(dir)?, Some(marker.clone()))?;
-        Ok(marker)
+        Ok((machine, marker))
     }
 }
 

@@ -100,7 +100,7 @@ impl<A: Application> Clients<A> {
         }
         match request {
             Request::Write { command, .. } => self.router.raft.propose_batch(vec![ticket.propose(command)]),
-            Request::Member { change, .. } if self.shared.home.get().is_some() => {
+            Request::Member { change, .. } if self.shared.home.is_some() => {
                 self.runtime.spawn(self.clone().change_home(ticket, change));
             }
             request => ticket.pass_on(request),

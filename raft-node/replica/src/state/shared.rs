@@ -23,9 +23,9 @@ pub(crate) struct Shared {
     /// Of the application.
     version: u32,
     /// Only in the home group of a node with shards.
-    pub(crate) home: OnceLock<Home>,
+    pub(crate) home: Option<Home>,
     /// Only in the copy of a shard: where it notes what it requires, for the status of its node.
-    pub(crate) required_on_node: OnceLock<RequiredVersion>,
+    pub(crate) required_on_node: Option<RequiredVersion>,
     pub(crate) events: Arc<Events>,
     pub(crate) clock: Clock,
     pub(crate) feed: Feed,
@@ -33,7 +33,7 @@ pub(crate) struct Shared {
     pub(crate) work: LongWork,
     pub(crate) readers: Arc<Readers>,
     /// This node's entry among its `peers`, which it tells the others.
-    pub(crate) own_address: OnceLock<String>,
+    pub(crate) own_address: Option<String>,
     /// In a home group: see [`Groups::answer_peers_with`](crate::groups::Groups::answer_peers_with).
     pub(crate) peer_queries: OnceLock<PeerQueries>,
     /// The value of [`RESTORED_TERM`], or 0.
@@ -44,15 +44,15 @@ impl Shared {
     pub(crate) fn new(version: u32, uses_time: bool) -> Self {
         Shared {
             version,
-            home: OnceLock::new(),
-            required_on_node: OnceLock::new(),
+            home: None,
+            required_on_node: None,
             events: Events::new().into(),
             clock: Clock::new(uses_time),
             feed: Feed::default(),
             checksums: Checksums::default(),
             work: LongWork::default(),
             readers: Readers::new().into(),
-            own_address: OnceLock::new(),
+            own_address: None,
             peer_queries: OnceLock::new(),
             restored_term: AtomicU64::new(0),
         }
@@ -64,7 +64,7 @@ impl Shared {
     }
 
     pub(crate) fn counters(&self) -> Vec<(&'static str, u64)> {
-        let home = self.home.get();
+        let home = self.home.as_ref();
         let version = home.map_or(self.version, |home| home.version);
         let required = home.map_or_else(|| self.events.required_version(), |home| home.required_version.get());
         let mut counters = vec![(APP_VERSION, version.into()), (APP_REQUIRED_VERSION, required.into())];
@@ -75,7 +75,7 @@ impl Shared {
             counters.extend(self.clock.counters());
         }
         counters.extend(self.checksums.counters());
-        counters.extend(self.own_address.get().map(|address| (OWN_ADDRESS, address_crc(address).into())));
+        counters.extend(self.own_address.as_ref().map(|address| (OWN_ADDRESS, address_crc(address).into())));
         let restored_term = self.restored_term.load(Ordering::Relaxed);
         if restored_term > 0 {
             counters.push((RESTORED_TERM, restored_term));

@@ -36,7 +36,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::{fmt, io};
 
-use raft_core::{GroupId, NodeId};
+use raft_core::NodeId;
 use raft_net::TlsIdentity;
 use raft_net::pki::{CertificateAuthority, DEFAULT_VALIDITY, PkiError};
 use raft_node_runtime::{Fatal, StartError};
@@ -46,7 +46,7 @@ use tokio::task::JoinSet;
 use self::clocks::Offsets;
 pub use self::conformance::check_disk_app;
 use self::network::Network;
-pub use self::tested::{Parts, TestBuilder, Tested};
+pub use self::tested::{TestBuilder, Tested};
 use crate::{App, Replica, ReplicaError, VerifyError};
 
 const CLUSTER: &str = "test";
@@ -94,7 +94,7 @@ pub enum TestError {
 ///
 /// Dropping the cluster stops the nodes and deletes their data.
 pub struct TestCluster<A: Tested> {
-    builder: Box<dyn Fn(NodeId) -> Result<Parts<A>, StartError> + Send + Sync>,
+    builder: Box<dyn Fn(NodeId) -> A::Builder + Send + Sync>,
     authority: CertificateAuthority,
     /// The nodes up to this id are the initial voters. The others join.
     founders: u64,
@@ -158,7 +158,7 @@ impl<A: Tested> TestCluster<A> {
         builder: impl Fn(NodeId) -> B + Send + Sync + 'static,
     ) -> Result<Self, TestError> {
         let mut cluster = TestCluster {
-            builder: Box::new(move |id| builder(id).into_parts()),
+            builder: Box::new(move |id| builder(id).into_builder()),
             authority: CertificateAuthority::generate(DEFAULT_VALIDITY)?,
             founders: nodes,
             wiped: BTreeSet::new(),
@@ -327,10 +327,12 @@ impl<A: Tested> TestCluster<A> {
     /// [`TestError::Verify`]; also if the application has no checksum, or a member is crashed or isolated.
     pub async fn verify(&self) -> Result<(), TestError> {
         self.home_leader().await?.verify().await?;
-        let replicas = self.connected().flat_map(|home| A::replicas(&self.nodes[&home.id()]));
-        let groups: BTreeMap<_, _> = replicas.map(|replica| (replica.raft().group(), replica)).collect();
-        for replica in groups.into_values().filter(|replica| replica.raft().group() != GroupId::FIRST) {
-            replica.verify().await?;
+        let copies = self.connected().flat_map(|home| A::copies(&self.nodes[&home.id()]));
+        // A copy without a vote is being filled, or has been removed.
+        let voters = copies.filter(|copy| copy.raft().watch().borrow().membership.is_voter(copy.id()));
+        let groups: BTreeMap<_, _> = voters.map(|copy| (copy.raft().group(), copy)).collect();
+        for copy in groups.into_values() {
+            copy.verify().await?;
         }
         Ok(())
     }
@@ -351,26 +353,20 @@ impl<A: Tested> TestCluster<A> {
         let own = self.authority.issue_node(CLUSTER, id, DEFAULT_VALIDITY)?;
         let tls = TlsIdentity::from_pem(&self.authority.credentials().cert_pem, &own.cert_pem, &own.key_pem);
         let tls = tls.map_err(PkiError::from)?;
-        let describe = || -> Result<Parts<A>, StartError> {
-            let peers = self.addresses.clone().into_iter().filter(|(peer, _)| peer.0 <= self.founders || *peer == id);
-            let Parts { home, finish } = (self.builder)(id)?;
-            let home = home
-                .tls(tls.clone())
-                .data_dir(self.data_dir(id))
-                .listen(SocketAddr::from((Ipv4Addr::LOCALHOST, 0)))
-                .peers(peers)
-                .join(id.0 > self.founders || self.wiped.contains(&id));
-            home.shared.clock.set_offset(self.clock_offsets.of(id));
-            Ok(Parts { home, finish })
+        let describe = || {
+            let mut builder = (self.builder)(id);
+            let (node, replica) = A::settings(&mut builder);
+            node.tls = Some(tls.clone());
+            node.data_dir = Some(self.data_dir(id));
+            node.listen = Some(SocketAddr::from((Ipv4Addr::LOCALHOST, 0)));
+            node.peers
+                .extend(self.addresses.clone().into_iter().filter(|(peer, _)| peer.0 <= self.founders || *peer == id));
+            node.change_home(|home| home.join(id.0 > self.founders || self.wiped.contains(&id)));
+            replica.clock_offset = self.clock_offsets.of(id);
+            builder
         };
-        let Parts { home, finish } = describe()?;
-        let home = match home.start().await {
-            Err(error) if repairs && error.is_damage() => {
-                Replica::try_start_with_repair(|| Ok(describe()?.home)).await?
-            }
-            started => started?,
-        };
-        let node = finish(home.clone()).await?;
+        let node = A::start(&describe, repairs).await?;
+        let home = A::home(&node);
         self.network.attach(id, home.raft().address(), home.forwarding_port());
         self.reconnect(id);
         self.running.insert(id, home);

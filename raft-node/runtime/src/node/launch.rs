@@ -2,24 +2,20 @@
 
 use std::collections::BTreeMap;
 use std::future::Future;
-use std::net::SocketAddr;
-use std::path::PathBuf;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use raft_core::{Config, GroupId, LogIndex, NodeId};
-use raft_net::{
-    Certificates, ClientConnection, Inbound, NetConfig, NetSettings, QuicTransport, TlsIdentity, Transport,
-};
+use raft_net::{Certificates, ClientConnection, Inbound, NetConfig, QuicTransport, TlsIdentity, Transport};
 use raft_node_api::MemberInfo;
 use raft_node_client::Dialler;
-use raft_storage::{Identity, Storage, StorageError, Store, StoreOptions};
+use raft_storage::{Storage, StorageError, Store};
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::JoinError;
 
-use crate::base::advice::Advice;
+use super::settings::NodeSettings;
 use crate::base::error::StartError;
 use crate::base::metrics::Metrics;
 use crate::base::metrics::timings::Timings;
@@ -45,161 +41,13 @@ pub(super) type Begin<T> = Box<dyn FnOnce(&mut Host<T>, Ends) -> Result<Node, St
 pub(crate) type ClientService =
     Box<dyn FnOnce(Node, mpsc::Receiver<ClientConnection>) -> Pin<Box<dyn Future<Output = ()> + Send>> + Send>;
 
-/// Settings of a node that do not concern a single group.
-#[derive(Default)]
-pub(crate) struct Start {
-    pub(crate) id: Option<NodeId>,
-    pub(crate) cluster: Option<String>,
-    pub(crate) data_dir: Option<PathBuf>,
-    pub(crate) listen: Option<SocketAddr>,
-    pub(crate) listen_at_each: Vec<SocketAddr>,
-    pub(crate) tls: Option<TlsIdentity>,
-    pub(crate) peers: BTreeMap<NodeId, String>,
-    pub(crate) name: String,
-    pub(crate) renewed_tls: Option<watch::Receiver<TlsIdentity>>,
-    pub(crate) net: NetSettings,
-    pub(crate) storage: StoreOptions,
-    pub(crate) max_log_bytes: Option<u64>,
-    pub(crate) applier_threads: usize,
-    pub(crate) timings: bool,
-    pub(crate) forwarding: bool,
-    pub(crate) advice: &'static dyn Advice,
-    /// Whether the home group is to join a cluster. `None` for a node without a home group.
-    pub(crate) home_joins: Option<bool>,
-}
-
-/// Setters that both builders have. They fill `self.start`.
-macro_rules! node_settings {
-    () => {
-        /// This node's id, and the name of its cluster. Only nodes of one cluster can have groups together.
-        ///
-        /// Both are written into the data directory and the certificate.
-        pub fn identity(mut self, id: raft_core::NodeId, cluster: impl Into<String>) -> Self {
-            self.start.id = Some(id);
-            self.start.cluster = Some(cluster.into());
-            self
-        }
-
-        /// A name for people: 1 to 63 letters, digits, `-`, `_` or `.`. The other nodes learn it, and it is written
-        /// into the log; nothing depends on it.
-        pub fn name(mut self, name: impl Into<String>) -> Self {
-            self.start.name = name.into();
-            self
-        }
-
-        /// Directory for the node's data: the log in `log`, its high-water mark in `log.mark`, snapshots in `snapshots`,
-        /// and in `quic.keys` the keys that let peers notice a restart at once. It is made
-        /// [for its owner only](crate::prepare_data_dir).
-        pub fn data_dir(mut self, dir: impl Into<std::path::PathBuf>) -> Self {
-            self.start.data_dir = Some(dir.into());
-            self
-        }
-
-        /// Where to listen for peers and clients (UDP). Port 0 takes any free port.
-        pub fn listen(mut self, address: std::net::SocketAddr) -> Self {
-            self.start.listen = Some(address);
-            self
-        }
-
-        /// Also listens at the TCP port of the same number, for peers and clients whose UDP does not pass. Off by default.
-        pub fn tcp(mut self, listens: bool) -> Self {
-            self.start.net.tcp = listens;
-            self
-        }
-
-        /// Dials peers over TCP at once, and not only when UDP brings no answer. Off by default.
-        pub fn tcp_at_once(mut self, at_once: bool) -> Self {
-            self.start.net.tcp_at_once = at_once;
-            self
-        }
-
-        /// Further addresses to listen at: see [`NetConfig::listen_at_each`](raft_net::NetConfig::listen_at_each).
-        #[doc(hidden)]
-        pub fn listen_at_each(mut self, addresses: Vec<std::net::SocketAddr>) -> Self {
-            self.start.listen_at_each = addresses;
-            self
-        }
-
-        /// Certificates and key.
-        pub fn tls(mut self, tls: raft_net::TlsIdentity) -> Self {
-            self.start.tls = Some(tls);
-            self
-        }
-
-        /// A channel for renewed certificates and keys, each of which replaces the one before.
-        ///
-        /// Existing connections stay as they are. A certificate that is not this node's is refused, with a warning.
-        pub fn renewed_tls(mut self, renewed: tokio::sync::watch::Receiver<raft_net::TlsIdentity>) -> Self {
-            self.start.renewed_tls = Some(renewed);
-            self
-        }
-
-        /// Limits and timeouts of the network. They are raised, if necessary, to what a group needs with the settings
-        /// known at the start.
-        pub fn net_limits(mut self, limits: raft_net::Limits) -> Self {
-            self.start.net.limits = limits;
-            self
-        }
-
-        /// The congestion control for all that this node sends. Cubic by default.
-        pub fn congestion_control(mut self, algorithm: raft_net::CongestionControl) -> Self {
-            self.start.net.congestion_control = algorithm;
-            self
-        }
-
-        /// Sets the limits, the congestion control and the use of TCP at once.
-        #[doc(hidden)]
-        pub fn net_settings(mut self, settings: raft_net::NetSettings) -> Self {
-            self.start.net = settings;
-            self
-        }
-
-        /// How the node calls the others while it does not run. It states no founding id.
-        ///
-        /// # Errors
-        /// The builder has no certificate.
-        #[doc(hidden)]
-        pub fn dialler(&self) -> Result<raft_node_client::Dialler, crate::StartError> {
-            self.start.dialler()
-        }
-
-        /// Measures where the time of writes goes: see [`Timings`](crate::Timings), which are part of the [`Metrics`](crate::Metrics). Off by default.
-        pub fn timings(mut self, measured: bool) -> Self {
-            self.start.timings = measured;
-            self
-        }
-
-        /// The budget for the logs of all groups together, in bytes of entries. Default: a 16th of the disk, and at most
-        /// 128 MiB on a node with many groups.
-        ///
-        /// A group's log counts only as far as it is larger than the group's state, so that no large snapshot is written
-        /// for little gain. Above the budget the node compacts the largest logs, whatever their
-        /// [`SnapshotPolicy`](crate::SnapshotPolicy) says. A member that lacks those entries then gets a snapshot.
-        ///
-        /// The log's files are larger than its entries: allow three times as much.
-        pub fn max_log_bytes(mut self, bytes: u64) -> Self {
-            self.start.max_log_bytes = Some(bytes);
-            self
-        }
-
-        /// Settings of the log's storage: its engine, and the options of that.
-        ///
-        /// By default a new directory gets RocksDB, and an existing one keeps its engine.
-        pub fn storage_options(mut self, options: raft_storage::StoreOptions) -> Self {
-            self.start.storage = options;
-            self
-        }
-    };
-}
-pub(crate) use node_settings;
-
 /// Opens a node's parts, on its thread.
 type Opening<S, T> = Box<dyn FnOnce() -> Result<Parts<S, T>, StartError> + Send>;
 
 /// A node that has all its settings.
 pub(crate) type Prepared<S, T> = (Site, Opening<S, T>);
 
-impl Start {
+impl NodeSettings {
     /// Makes the network's limits large enough for a group with these settings.
     pub(crate) fn make_room(&mut self, config: &Config) {
         let limits = &mut self.net.limits;
@@ -208,16 +56,8 @@ impl Start {
         limits.append_queue_bytes = limits.append_queue_bytes.max(open::window_bytes(config));
     }
 
-    /// How the node calls the others while it does not run, with its newest certificate.
-    pub(crate) fn dialler(&self) -> Result<Dialler, StartError> {
-        let first = self.tls.as_ref().ok_or(StartError::Missing("tls"))?;
-        let renewed = self.renewed_tls.as_ref().map(|renewed| renewed.borrow().clone());
-        let tls = renewed.filter(|renewed| renewed.name() == first.name()).unwrap_or_else(|| first.clone());
-        Ok(Dialler::new(self.net.clone(), tls))
-    }
-
     fn site(&self) -> Result<Site, StartError> {
-        let id = self.id.ok_or(StartError::Missing("identity"))?;
+        let id = self.identity()?.node;
         let mut configured = self.peers.clone();
         let address = configured.entry(id).or_default().clone();
         if !self.name.is_empty() {
@@ -233,20 +73,22 @@ impl Start {
         Ok(Site { id, configured, info, data_dir, applier_threads, timings, snapshot_rate, advice: self.advice })
     }
 
-    /// Prepares a node with a log on the disk, and QUIC.
-    pub(crate) fn quic(self) -> Result<Prepared<Store, QuicTransport>, StartError> {
+    /// Prepares a node with a log on the disk, and QUIC. `join` is whether its home group is to join a cluster, if it has
+    /// one. A node with `forwarding` gets connections of its own to the others.
+    pub(crate) fn quic(
+        self,
+        join: Option<bool>,
+        forwarding: bool,
+    ) -> Result<Prepared<Store, QuicTransport>, StartError> {
         let site = self.site()?;
-        let join = self.home_joins;
-        let Start { listen_at_each, forwarding, net: settings, .. } = self;
-        let Start { cluster, data_dir, listen, tls, renewed_tls, storage: options, peers: elsewhere, .. } = self;
-        let cluster = cluster.ok_or(StartError::Missing("identity"))?;
-        let data_dir = data_dir.ok_or(StartError::Missing("data_dir"))?;
-        let listen = listen.ok_or(StartError::Missing("listen"))?;
-        let tls = tls.ok_or(StartError::Missing("tls"))?;
+        let owner = self.identity()?.clone();
+        let data_dir = self.data_dir()?.to_owned();
+        let listen = self.listen.ok_or(StartError::Missing("listen"))?;
+        let tls = self.tls()?.clone();
+        let NodeSettings { listen_at_each, net: settings, renewed_tls, storage: options, peers: elsewhere, .. } = self;
         let id = site.id;
         let about = if site.info == MemberInfo::default() { Bytes::new() } else { site.info.encode() };
         let open = move || {
-            let owner = Identity { cluster: cluster.clone(), node: id };
             let mut storage = data_dir::open_log(&data_dir, &owner, &options)?;
             let is_asked_for = new_cluster::is_asked_for(&data_dir) && join != Some(true);
             if is_asked_for && join.is_some() {
@@ -269,7 +111,7 @@ impl Start {
             let incarnation = storage.incarnation();
             let (inbound, network) = mpsc::channel(INBOUND_QUEUE);
             let (client_sender, clients) = mpsc::channel(CLIENT_QUEUE);
-            let mut net = NetConfig::new(id, cluster, listen, tls).with_settings(settings);
+            let mut net = NetConfig::new(id, owner.cluster, listen, tls).with_settings(settings);
             (net.incarnation, net.peer_check) = (doorkeeper.incarnation(id, incarnation), doorkeeper.check());
             let monitor = Some(Monitor::start(&data_dir, inbox.0.clone())?);
             net.data_dir = Some(data_dir);

@@ -1,70 +1,50 @@
-//! Starting a [`Node`]. Every node is started here, also one with a single group.
+//! Describing a [`Node`] that can have many groups.
 
-use std::sync::Arc;
-use std::time::Duration;
-
-use raft_core::driver::Budgets;
-use raft_core::{Config, NodeId};
+use raft_core::NodeId;
+#[cfg(doc)]
+use raft_core::{Config, driver::Budgets};
 use raft_net::{ClientConnection, Inbound, Transport};
 use raft_node_api::StateMachine;
 use raft_storage::Storage;
-use raft_storage::background::disk_bytes;
-use tokio::sync::{Semaphore, mpsc};
+use tokio::sync::mpsc;
 
-use super::home::{self, Home, OpenMachine};
-use super::launch::{self, Begin, CLIENT_QUEUE, ClientService, Start, node_settings};
-use super::scrub;
+use super::home::{self, OpenMachine};
+use super::launch::{self, ClientService};
+use super::setters::node_setters;
+use super::settings::NodeSettings;
 use crate::base::error::StartError;
-use crate::base::files::layout;
-use crate::event_loop::log_budget;
-use crate::event_loop::wiring::Ends;
 use crate::node_handle::Node;
 use crate::node_handle::group_options::GroupOptions;
-use crate::server::status_only;
-
-/// Most groups that are opened at the same time.
-const OPENED_AT_A_TIME: usize = 32;
-/// Default of [`NodeBuilder::max_cached_bytes`]: as much as two groups may have.
-const MAX_CACHED_BYTES: usize = 64 << 20;
 
 /// Collects what a node needs. [`Node::builder`] makes one.
 #[must_use = "a builder does nothing until it is started"]
 pub struct NodeBuilder {
-    pub(super) start: Start,
-    pub(super) clients: Option<ClientService>,
-    pub(super) scrub: scrub::Settings,
-    /// No peer can reach this node, whatever its address is.
-    pub(super) is_unreachable: bool,
-    /// Whether groups can be opened beside the home group. They need limits that they share.
-    pub(super) has_other_groups: bool,
-    pub(super) home: Option<(OpenMachine, GroupOptions)>,
-    pub(super) max_cached_bytes: usize,
+    node: NodeSettings,
+    home: Option<OpenMachine>,
+    clients: Option<ClientService>,
 }
 
 impl Node {
     /// Returns a builder for a node that can have many groups.
     pub fn builder() -> NodeBuilder {
         NodeBuilder {
-            start: Start::default(),
-            clients: None,
-            scrub: scrub::Settings::default(),
-            is_unreachable: false,
-            has_other_groups: true,
+            node: NodeSettings { has_other_groups: true, ..NodeSettings::default() },
             home: None,
-            max_cached_bytes: MAX_CACHED_BYTES,
+            clients: None,
         }
     }
 }
 
 impl NodeBuilder {
-    node_settings!();
+    node_setters!(runtime);
+    node_setters!(any);
 
     /// Addresses of nodes (`host:port`); this node may be among them.
     ///
     /// The node connects only to members of groups that are open; and, while it waits to [join](GroupOptions::join) a
     /// group, to all of these nodes.
     pub fn peers(mut self, peers: impl IntoIterator<Item = (NodeId, String)>) -> Self {
-        self.start.peers.extend(peers);
+        self.node.peers.extend(peers);
         self
     }
 
@@ -82,15 +62,8 @@ impl NodeBuilder {
     ///
     /// The home group does not [sleep](GroupOptions::quiesce). Give all nodes a home group, or none.
     pub fn home_group<M: StateMachine>(mut self, machine: M, options: GroupOptions) -> Self {
-        self.home = Some((home::opener(machine), options));
-        self
-    }
-
-    /// As [`Builder::scrub`](crate::Builder::scrub), for the log and the snapshots of all groups that are open. Needs a
-    /// [home group](Self::home_group), whose [`checks`](crate::Raft::checks) show the progress.
-    pub fn scrub(mut self, bytes_per_second: u64, pause: Duration) -> Self {
-        self.scrub.bytes_per_second = bytes_per_second;
-        self.scrub.pause = pause;
+        self.home = Some(home::opener(machine));
+        self.node.home = options;
         self
     }
 
@@ -98,7 +71,7 @@ impl NodeBuilder {
     ///
     /// While all are stuck in slow state machines and other groups wait, the node starts up to 256 more.
     pub fn applier_threads(mut self, threads: usize) -> Self {
-        self.start.applier_threads = threads;
+        self.node.applier_threads = threads;
         self
     }
 
@@ -108,7 +81,7 @@ impl NodeBuilder {
     /// Each group also has [a limit of its own](Config::max_cached_bytes). Followers get older entries from the disk.
     /// [`Budgets`] tells how the groups share this memory, and the way to a node that has to catch up.
     pub fn max_cached_bytes(mut self, bytes: usize) -> Self {
-        self.max_cached_bytes = bytes;
+        self.node.max_cached_bytes = bytes;
         self
     }
 
@@ -130,19 +103,8 @@ impl NodeBuilder {
     ///
     /// # Errors
     /// Nothing is left running. The message says what to mend.
-    pub async fn start(mut self) -> Result<Node, StartError> {
-        let begin = self.begin()?;
-        if self.start.home_joins.is_some() && !self.start.forwarding {
-            self.clients = Some(telling_status(self.start.cluster.clone().unwrap_or_default(), self.clients));
-        }
-        let node = launch::launch(self.start.quic()?, begin, self.clients).await?;
-        if let Some(home) = node.home() {
-            let unclaimed = Unclaimed(Some(&node));
-            // Fails if the node has ended, which the handle reports.
-            let _ = home.standing().wait_for(|standing| !standing.is_listening).await;
-            unclaimed.claim();
-        }
-        Ok(node)
+    pub async fn start(self) -> Result<Node, StartError> {
+        self.node.start(self.home, self.clients, false).await
     }
 
     /// Starts the node with a storage and a transport of the caller. The transport delivers to `network`.
@@ -159,13 +121,13 @@ impl NodeBuilder {
     /// # Errors
     /// As for [`start`](Self::start).
     pub async fn start_with<S: Storage, T: Transport + Send + 'static>(
-        mut self,
+        self,
         storage: S,
         transport: T,
         network: mpsc::Receiver<Inbound>,
     ) -> Result<Node, StartError> {
-        let begin = self.begin_without_clients()?;
-        launch::launch(self.start.with(storage, transport, network)?, begin, None).await
+        let (prepared, begin) = self.node.with_parts(self.home, self.clients.as_ref(), storage, transport, network)?;
+        launch::launch(prepared, begin, None).await
     }
 
     /// Like [`start_with`](Self::start_with), but runs the node as a task of the calling runtime.
@@ -181,86 +143,12 @@ impl NodeBuilder {
     /// # Errors
     /// As for [`start`](Self::start).
     pub async fn start_here<S: Storage, T: Transport + Send + 'static>(
-        mut self,
+        self,
         storage: S,
         transport: T,
         network: mpsc::Receiver<Inbound>,
     ) -> Result<Node, StartError> {
-        let begin = self.begin_without_clients()?;
-        launch::launch_here(self.start.with(storage, transport, network)?, begin).await
-    }
-
-    fn begin_without_clients<T: Transport>(&mut self) -> Result<Begin<T>, StartError> {
-        let begin = self.begin()?;
-        if self.clients.is_some() { Err(StartError::NoClients) } else { Ok(begin) }
-    }
-
-    /// Also raises the network's limits to what the home group needs, and other groups with default settings.
-    fn begin<T: Transport>(&mut self) -> Result<Begin<T>, StartError> {
-        let id = self.start.id.ok_or(StartError::Missing("identity"))?;
-        let home = self.plan_home(id)?;
-        let mut budgets = None;
-        if self.has_other_groups {
-            self.start.make_room(&Config::new(id, 0));
-            budgets = Some(Budgets::new(self.max_cached_bytes));
-        }
-        let max_log_bytes = self.start.max_log_bytes;
-        let log_dir = self.start.data_dir.as_ref().map(|dir| dir.join(layout::LOG));
-        Ok(Box::new(move |host, ends| {
-            // Only now does the directory exist.
-            let disk_bytes = log_dir.as_deref().map_or(u64::MAX, disk_bytes);
-            host.limit_logs(max_log_bytes.unwrap_or(log_budget::default_limit(budgets.is_some(), disk_bytes)));
-            if let Some(budgets) = budgets {
-                host.share(budgets);
-            }
-            let home = home.map(|home| home.open(host, &ends)).transpose()?;
-            let Ends { requests, address, metrics, stopped, runtime, configured, .. } = ends;
-            let opening = Arc::new(Semaphore::new(OPENED_AT_A_TIME));
-            let incarnation = host.incarnation();
-            Ok(Node { id, incarnation, home, requests, address, metrics, stopped, runtime, configured, opening })
-        }))
-    }
-
-    fn plan_home(&mut self, id: NodeId) -> Result<Option<Home>, StartError> {
-        let scrub = std::mem::take(&mut self.scrub);
-        let Some((machine, options)) = self.home.take() else {
-            if scrub.bytes_per_second > 0 {
-                return Err(StartError::Setting("`scrub` needs a `home_group`".to_owned()));
-            }
-            return Ok(None);
-        };
-        self.start.home_joins = Some(options.joins());
-        let plan = options.plan_home(id, &self.start.peers);
-        self.start.make_room(&plan.config);
-        let is_reachable = !self.is_unreachable && self.start.listen.is_some_and(|listen| listen.port() != 0);
-        Ok(Some(Home { machine, plan, scrub, is_reachable }))
-    }
-}
-
-/// Puts a service that tells other nodes the status before the user's `service`, which gets only clients.
-fn telling_status(cluster: String, service: Option<ClientService>) -> ClientService {
-    Box::new(|node, connections| {
-        let (passed_on, clients) = mpsc::channel(CLIENT_QUEUE);
-        if let Some(service) = service {
-            tokio::spawn(service(node.clone(), clients));
-        }
-        Box::pin(status_only::run(node, cluster, connections, passed_on))
-    })
-}
-
-/// Stops a node if the caller gives up its start, and so never gets the handle.
-struct Unclaimed<'a>(Option<&'a Node>);
-
-impl Unclaimed<'_> {
-    fn claim(mut self) {
-        self.0 = None;
-    }
-}
-
-impl Drop for Unclaimed<'_> {
-    fn drop(&mut self) {
-        if let Some(node) = self.0 {
-            node.shutdown();
-        }
+        let (prepared, begin) = self.node.with_parts(self.home, self.clients.as_ref(), storage, transport, network)?;
+        launch::launch_here(prepared, begin).await
     }
 }

@@ -15,7 +15,7 @@ use raft_core::{
 };
 use raft_net::founding::{FoundingId, Stated};
 use raft_node_api::{MemberInfo, StateMachine};
-use raft_storage::{Identity, Storage, StorageError, StorageReader as _, Store};
+use raft_storage::{Storage, StorageError, StorageReader as _, Store};
 
 use super::builder::{Builder, blocking};
 use super::shortfall::{self, Files, IfGap, Shortfall};
@@ -325,16 +325,15 @@ impl<M: StateMachine> Builder<M> {
 
     /// A survivor whose recovery is only its write, and the state machine.
     pub(super) fn survivor_in(mut self, occasion: Occasion<'_>) -> Result<(Survivor, M), StartError> {
-        let mut config = self.config()?;
+        let mut config = self.node.home_config()?;
         let surveyor = self.surveyor()?;
-        let Builder { mut machine, start, .. } = self;
-        let cluster = start.cluster.ok_or(StartError::Missing("identity"))?;
-        let data_dir = start.data_dir.ok_or(StartError::Missing("data_dir"))?;
-        let mut storage = data_dir::open_copied_log(&data_dir, &Identity { cluster, node: config.id }, &start.storage)?;
+        let Builder { mut machine, node, .. } = self;
+        let data_dir = node.data_dir()?.to_owned();
+        let mut storage = data_dir::open_copied_log(&data_dir, node.identity()?, &node.storage)?;
         let log = storage.recover(GroupId::FIRST)?;
         let founders = storage.founders(GroupId::FIRST)?.unwrap_or_default();
         config.identity = open::identity(&founders, storage.incarnation());
-        let founders = member::founders(&founders, &start.peers);
+        let founders = member::founders(&founders, &node.peers);
         let directory = open::open_directory(Some(&data_dir), GroupId::FIRST, Arc::default())?;
         let restored =
             open::restore(&mut machine, &log, directory.as_deref(), Wanted::AllThereIs, &CallOff::default())?;
@@ -355,7 +354,7 @@ impl<M: StateMachine> Builder<M> {
         let recovered = log.into_recovered(founders, applied, restored);
         let status = Core::new(config.clone(), recovered.clone(), Instant(0))?.status();
         let known = status.membership.info(config.id);
-        let configured = || start.peers.get(&config.id).map(|address| MemberInfo::at(address.clone()).encode());
+        let configured = || node.peers.get(&config.id).map(|address| MemberInfo::at(address.clone()).encode());
         let info = if known.is_empty() { configured().unwrap_or_default() } else { known };
 
         let is_founder = config.identity == 0;

@@ -164,10 +164,10 @@ impl<M: StateMachine> Builder<M> {
         state: impl FnOnce(&mut dyn io::Write) -> io::Result<()> + Send,
     ) -> Result<(), StartError> {
         let (Identity { node, .. }, _) = self.owner()?;
-        let founders = Vec::from_iter(self.start.peers.keys().copied().chain([node]).collect::<BTreeSet<_>>());
+        let founders = Vec::from_iter(self.node.peers.keys().copied().chain([node]).collect::<BTreeSet<_>>());
         let mut storage = self.open_unused_log()?;
         storage.pin_founders(GroupId::FIRST, &founders)?;
-        let meta = SnapshotMeta { last: FIRST_ENTRY, membership: member::founders(&founders, &self.start.peers) };
+        let meta = SnapshotMeta { last: FIRST_ENTRY, membership: member::founders(&founders, &self.node.peers) };
         load(&mut self.machine, &meta, state)?;
         let current_term = if is_restore { raise::term(FIRST_ENTRY.term, SystemTime::now()) } else { FIRST_ENTRY.term };
         let hard_state = Some(HardState { current_term, voted_for: None });
@@ -177,8 +177,7 @@ impl<M: StateMachine> Builder<M> {
     }
 
     fn owner(&self) -> Result<(Identity, PathBuf), StartError> {
-        let (cluster, node) = self.start.cluster.clone().zip(self.start.id).ok_or(StartError::Missing("identity"))?;
-        Ok((Identity { cluster, node }, self.start.data_dir.clone().ok_or(StartError::Missing("data_dir"))?))
+        Ok((self.node.identity()?.clone(), self.node.data_dir()?.to_owned()))
     }
 
     fn open_unused_log(&self) -> Result<Store, StartError> {
@@ -187,7 +186,7 @@ impl<M: StateMachine> Builder<M> {
         if self.machine.applied() > LogIndex::ZERO || newest(&open::folder(&data_dir, GroupId::FIRST))?.is_some() {
             return Err(StartError::NotEmpty(data_dir));
         }
-        let mut storage = data_dir::open_log(&data_dir, &owner, &self.start.storage)?;
+        let mut storage = data_dir::open_log(&data_dir, &owner, &self.node.storage)?;
         new_cluster::stop_joining(&mut storage)?;
         let is_new =
             storage.recover(GroupId::FIRST)? == RecoveredLog::default() && storage.founders(GroupId::FIRST)?.is_none();
@@ -208,7 +207,7 @@ impl<M: StateMachine> Builder<M> {
         // A file that was left in the directory must not make the node say that it was recovered from that cluster.
         Record::default().write(&data_dir).map_err(|error| StartError::data_dir(&data_dir, error))?;
         // Nodes that join may be sent this snapshot, so it must not name members of the former cluster.
-        Ok(member::founders(&[node], &self.start.peers).with_identity(node, identity))
+        Ok(member::founders(&[node], &self.node.peers).with_identity(node, identity))
     }
 
     /// Makes this node the only voter, once its state machine has been restored as of `start`.

@@ -9,6 +9,7 @@ use raft_storage::{Pace, StorageError, StorageReader as _, StoreReader};
 use tokio::sync::mpsc::UnboundedSender;
 use tokio::sync::oneshot;
 
+use super::settings::ScrubPass;
 use crate::base::error::{Fatal, SnapshotFileError};
 use crate::event_loop::control::{Asked, Control, GroupFiles};
 use crate::handle::Raft;
@@ -22,15 +23,11 @@ const PIECE: usize = 256 << 10;
 /// Least time between two passes, so that a node without data does not spin.
 const LEAST_PAUSE: Duration = Duration::from_millis(10);
 
-/// Reads the files of the state machine. Returns whether it has read all of them.
-type Pass = Box<dyn FnMut(Pace<'_>) -> bool + Send>;
-
-#[derive(Default)]
 pub(super) struct Settings {
     /// 0: there is no scrub.
     pub(super) bytes_per_second: u64,
     pub(super) pause: Duration,
-    pub(super) machine: Option<Pass>,
+    pub(super) machine: Option<ScrubPass>,
 }
 
 /// The checks of the `home` group show the progress.

@@ -120,8 +120,13 @@ impl GroupOptions {
         self
     }
 
-    pub(crate) fn joins(&self) -> bool {
+    /// Whether [`join`](Self::join) is set.
+    pub fn joins(&self) -> bool {
         self.join
+    }
+
+    pub(crate) fn snapshots(&self) -> &SnapshotPolicy {
+        &self.snapshots
     }
 
     /// The settings of the protocol that a home group gets. The changes so far are made once, and their result is kept.

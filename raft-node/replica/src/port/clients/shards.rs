@@ -84,7 +84,7 @@ impl<A: Application> Clients<A> {
 
     /// `None` unless this is the home group of a node with shards.
     async fn report(&self, consistency: Consistency) -> Result<Option<Report>, ReplicaError> {
-        let Some(home) = self.shared.home.get() else { return Ok(None) };
+        let Some(home) = self.shared.home.as_ref() else { return Ok(None) };
         if consistency != Consistency::Stale {
             let mut attempts = self.router.begin(Repeat::Harmless);
             attempts.end = attempts.end.min(Instant::now() + CONFIRMATION_TIMEOUT);

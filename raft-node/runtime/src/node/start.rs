@@ -1,0 +1,134 @@
+//! Starts a node from its [`NodeSettings`]. Every node is started here, whichever builder has described it.
+
+use std::sync::Arc;
+
+use raft_core::driver::Budgets;
+use raft_core::{Config, NodeId};
+use raft_net::{Inbound, Transport};
+use raft_storage::Storage;
+use raft_storage::background::disk_bytes;
+use tokio::sync::{Semaphore, mpsc};
+
+use super::home::{Home, OpenMachine};
+use super::launch::{self, Begin, CLIENT_QUEUE, ClientService, Prepared};
+use super::scrub;
+use super::settings::NodeSettings;
+use crate::base::error::StartError;
+use crate::base::files::layout;
+use crate::event_loop::log_budget;
+use crate::event_loop::wiring::Ends;
+use crate::node_handle::Node;
+use crate::server::status_only;
+
+/// Most groups that are opened at the same time.
+const OPENED_AT_A_TIME: usize = 32;
+
+impl NodeSettings {
+    /// Starts the node on a thread of its own, with a log on the disk and QUIC. `home` is the state machine of its home
+    /// group.
+    pub(super) async fn start(
+        mut self,
+        home: Option<OpenMachine>,
+        mut clients: Option<ClientService>,
+        forwarding: bool,
+    ) -> Result<Node, StartError> {
+        let joins = home.is_some().then(|| self.home.joins());
+        if home.is_some() && !forwarding {
+            clients = Some(telling_status(self.identity()?.cluster.clone(), clients));
+        }
+        let begin = self.begin(home)?;
+        let node = launch::launch(self.quic(joins, forwarding)?, begin, clients).await?;
+        if let Some(home) = node.home() {
+            let unclaimed = Unclaimed(Some(&node));
+            // Fails if the node has ended, which the handle reports.
+            let _ = home.standing().wait_for(|standing| !standing.is_listening).await;
+            unclaimed.claim();
+        }
+        Ok(node)
+    }
+
+    /// Prepares a node with a storage and a transport of the user's, which cannot serve `clients`.
+    pub(super) fn with_parts<S: Storage, T: Transport + Send + 'static>(
+        mut self,
+        home: Option<OpenMachine>,
+        clients: Option<&ClientService>,
+        storage: S,
+        transport: T,
+        network: mpsc::Receiver<Inbound>,
+    ) -> Result<(Prepared<S, T>, Begin<T>), StartError> {
+        let begin = self.begin(home)?;
+        if clients.is_some() {
+            return Err(StartError::NoClients);
+        }
+        Ok((self.with(storage, transport, network)?, begin))
+    }
+
+    /// Also raises the network's limits to what the home group needs, and other groups with default settings.
+    fn begin<T: Transport>(&mut self, home: Option<OpenMachine>) -> Result<Begin<T>, StartError> {
+        let id = self.identity()?.node;
+        if home.is_none() && self.scrub_rate > 0 {
+            return Err(StartError::Setting("`scrub` needs a `home_group`".to_owned()));
+        }
+        let home = home.map(|machine| self.plan_home(id, machine));
+        let mut budgets = None;
+        if self.has_other_groups {
+            self.make_room(&Config::new(id, 0));
+            budgets = Some(Budgets::new(self.max_cached_bytes));
+        }
+        let max_log_bytes = self.max_log_bytes;
+        let log_dir = self.data_dir.as_ref().map(|dir| dir.join(layout::LOG));
+        Ok(Box::new(move |host, ends| {
+            // Only now does the directory exist.
+            let disk_bytes = log_dir.as_deref().map_or(u64::MAX, disk_bytes);
+            host.limit_logs(max_log_bytes.unwrap_or(log_budget::default_limit(budgets.is_some(), disk_bytes)));
+            if let Some(budgets) = budgets {
+                host.share(budgets);
+            }
+            let home = home.map(|home| home.open(host, &ends)).transpose()?;
+            let Ends { requests, address, metrics, stopped, runtime, configured, .. } = ends;
+            let opening = Arc::new(Semaphore::new(OPENED_AT_A_TIME));
+            let incarnation = host.incarnation();
+            Ok(Node { id, incarnation, home, requests, address, metrics, stopped, runtime, configured, opening })
+        }))
+    }
+
+    fn plan_home(&mut self, id: NodeId, machine: OpenMachine) -> Home {
+        let plan = std::mem::take(&mut self.home).plan_home(id, &self.peers);
+        self.make_room(&plan.config);
+        let scrub = scrub::Settings {
+            bytes_per_second: self.scrub_rate,
+            pause: self.scrub_pause,
+            machine: self.scrub_also.take(),
+        };
+        let is_reachable = !self.is_unreachable && self.listen.is_some_and(|listen| listen.port() != 0);
+        Home { machine, plan, scrub, is_reachable }
+    }
+}
+
+/// Puts a service that tells other nodes the status before the user's `service`, which gets only clients.
+fn telling_status(cluster: String, service: Option<ClientService>) -> ClientService {
+    Box::new(|node, connections| {
+        let (passed_on, clients) = mpsc::channel(CLIENT_QUEUE);
+        if let Some(service) = service {
+            tokio::spawn(service(node.clone(), clients));
+        }
+        Box::pin(status_only::run(node, cluster, connections, passed_on))
+    })
+}
+
+/// Stops a node if the caller gives up its start, and so never gets the handle.
+struct Unclaimed<'a>(Option<&'a Node>);
+
+impl Unclaimed<'_> {
+    fn claim(mut self) {
+        self.0 = None;
+    }
+}
+
+impl Drop for Unclaimed<'_> {
+    fn drop(&mut self) {
+        if let Some(node) = self.0 {
+            node.shutdown();
+        }
+    }
+}
