@@ -33,10 +33,11 @@ fn runtime_imports_point_one_way() {
         "founding",
         "handle",
         "event_loop",
-        "node_handle",
-        "server",
         "cluster",
         "repair",
+        "port",
+        "node_handle",
+        "server",
         "node",
         "fuzzing",
     ];
@@ -45,7 +46,7 @@ fn runtime_imports_point_one_way() {
 
 #[test]
 fn cluster_imports_point_one_way() {
-    check("raft-node/cluster", &["monitoring", "node"]);
+    check("raft-node/cluster", &["monitoring"]);
 }
 
 #[test]

@@ -1,12 +1,7 @@
-//! What a node asks of the other members: the way to the leader, their status, and the rules for new ones. On these
-//! build the repair of a damaged node, and its monitoring. A [`node::ClusterNode`] puts them together.
+//! Monitors a node and its cluster: health, metrics for Prometheus, and the status page.
 //!
-//! This crate serves `raft-node-replica`, `raft-node-kv` and the program. It is not a stable API.
+//! This crate serves `raft-node-replica`, `raft-node-etcd` and the server. It is not a stable API.
 #![forbid(unsafe_code)]
 
-#[cfg(feature = "monitoring")]
 #[doc(hidden)]
 pub mod monitoring;
-
-#[doc(hidden)]
-pub mod node;

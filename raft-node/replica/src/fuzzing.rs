@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use super::machine::Machine;
 use crate::application::app::App;
 use crate::application::{format, records};
-use crate::port::{admission, clients};
+use crate::port::clients;
 
 /// An application with many kinds of types.
 #[derive(Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -72,7 +72,7 @@ fn from_client(data: &[u8]) -> bool {
     let normalised = clients::normalise::<Notes>(submission.map_or(data, |submission| submission.command));
     match &normalised {
         Ok((command, bytes)) => {
-            assert_eq!(admission::check::<Notes>(bytes), Ok(()));
+            assert_eq!(clients::check::<Notes>(bytes), Ok(()));
             assert_eq!(format::decode(format::COMMAND, &bytes[..]).as_ref(), Ok(command));
         }
         Err(why) => assert!(!why.to_string().contains(char::is_control), "not safe to print: {why:?}"),
@@ -93,7 +93,7 @@ pub fn typed(data: &[u8]) -> bool {
         assert_eq!(format::decode_reply(&format::encode_reply(*index, note)), reply);
     }
 
-    let command = admission::check::<Notes>(data);
+    let command = clients::check::<Notes>(data);
     let entries =
         Segment::pack(node.applied().next(), Term(1), EntryKind::Command, &[data, data]).expect("there are two");
     let applied = node.apply(&entries.into(), &mut Replies::new(true));

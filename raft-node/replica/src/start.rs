@@ -5,16 +5,17 @@ use std::sync::Arc;
 
 use raft_net::PeerIdentity;
 use raft_node_client::Dialler;
-use raft_node_cluster::node::{ClusterNode, Repairs, Settings};
-use raft_node_runtime::repair::{Cause, Repair};
-use raft_node_runtime::{Backup, Builder, NodeSettings, StartError, Survivor, layout};
+#[cfg(feature = "monitoring")]
+use raft_node_cluster::monitoring::Monitoring;
+use raft_node_runtime::layout::Layout;
+use raft_node_runtime::repair::{Cause, Repair, Repairs};
+use raft_node_runtime::{Backup, Builder, Node, NodeSettings, StartError, Survivor};
 use raft_storage::Identity;
-use tokio::sync::watch;
 
 use crate::advice::{ForReplica, ForShards};
 use crate::application::marker::{Marker, Owner};
 use crate::application::replicated::{Replicated, State};
-use crate::handle::{Node, Replica};
+use crate::handle::{self, OwnNode, Replica};
 use crate::machine::opener::{Opener, blocking};
 use crate::machine::{Machine, backup};
 #[cfg(feature = "monitoring")]
@@ -22,7 +23,6 @@ use crate::observer::Observer;
 use crate::peers::{members, route};
 use crate::settings::ReplicaSettings;
 use crate::state::home::Home;
-use crate::state::shared::Shared;
 
 /// A home group that is yet to be opened.
 pub(crate) struct HomeGroup<A> {
@@ -85,38 +85,15 @@ impl<A: Replicated> HomeGroup<A> {
         self.owner().check(node.data_dir()?)?;
         node.service_limits.request_bytes = node.service_limits.request_bytes.max(node.home_config()?.max_entry_bytes);
         let dialler = node.dialler()?;
-        let tls = node.tls()?.clone();
-        let host = Arc::new(ClusterNode::open(Settings {
-            id,
-            cluster,
-            data_dir: node.data_dir()?.to_owned(),
-            layout: layout::Layout::default(),
-            tls: node.renewed_tls.clone().unwrap_or_else(|| watch::channel(tls).1),
-            dialler: dialler.clone(),
-            limits: node.service_limits,
-            policy: route::policy(self.settings.timeout),
-            repairs: Repairs::AfterDamage,
-        })?);
-        match Box::pin(self.launch(node, host.clone())).await {
-            Ok(replica) => {
-                let raft = replica.raft().clone();
-                tokio::spawn(async move {
-                    let _ = raft.stopped().await;
-                    host.close().await;
-                });
-                Ok(replica)
-            }
-            Err(error) => {
-                host.close().await;
-                Err(StartFailure { error, repair: Some(Box::new((host.repair().clone(), dialler))) })
-            }
-        }
+        let repair = Repair::open(node.data_dir()?, Layout::default(), &cluster, id, Repairs::AfterDamage)?;
+        let started = Box::pin(self.launch(node, &repair)).await;
+        started.map_err(|error| StartFailure { error, repair: Some(Box::new((repair, dialler))) })
     }
 
-    async fn launch(self, mut node: NodeSettings, host: Arc<ClusterNode>) -> Result<Replica<A>, StartError> {
+    async fn launch(self, mut node: NodeSettings, repair: &Repair) -> Result<Replica<A>, StartError> {
         let id = node.identity()?.node;
         let own = node.peers.get(&id).cloned();
-        if own.is_none() && !node.home.joins() && !host.repair().joins() {
+        if own.is_none() && !node.home.joins() && !repair.joins() {
             return Err(StartError::Setting(format!(
                 "node {id} is not among its `peers`: list all initial voters, or set `join(true)` to add it to a cluster"
             )));
@@ -137,21 +114,42 @@ impl<A: Replicated> HomeGroup<A> {
             shared.own_address = node.peers.get(&id).cloned();
         }
         let shared = Arc::new(shared);
+        // Probes get an answer while the application is opened, which can take minutes.
         #[cfg(feature = "monitoring")]
-        let metrics_address = monitor(&host, settings.metrics, &shared).await?;
-        #[cfg(not(feature = "monitoring"))]
-        let metrics_address = None;
+        let monitoring = monitor(&mut node, repair, settings.metrics).await?;
 
         let state = State::default();
         let machine = Machine::new(state.clone(), shared.clone());
         let dir = node.data_dir()?.to_owned();
-        let (machine, marker) = blocking(move || opener.open(machine, &dir, owner)).await?;
-        let service =
-            host.start(node, machine, |router| settings.service(router, shared.clone(), state.clone())).await?;
+        let launching = async {
+            let (machine, marker) = blocking(move || opener.open(machine, &dir, owner)).await?;
+            Ok((Node::launch(node, repair.clone(), machine, route::policy(settings.timeout)).await?, marker))
+        };
+        let launched: Result<_, StartError> = launching.await;
+        #[cfg(feature = "monitoring")]
+        if let Some(monitoring) = monitoring.as_ref().filter(|_| launched.is_err()) {
+            monitoring.close().await;
+        }
+        let (launched, marker) = launched?;
+
+        let router = launched.router();
+        let service = settings.service(router.clone(), shared.clone(), state.clone());
+        let own = cfg_select! {
+            feature = "monitoring" => match monitoring {
+                Some(monitoring) => {
+                    let node = monitoring.serve(launched, service, Observer::new(shared.clone())).await;
+                    OwnNode { node, monitoring: Some(Arc::new(monitoring)) }
+                }
+                None => OwnNode { node: launched.serve(service).await, monitoring: None },
+            },
+            _ => OwnNode { node: launched.serve(service).await },
+        };
         // Only now is the directory known to be this node's.
         marker.raise(0);
-        let node = Node { metrics_address, ..Node::new(service.router.clone(), shared, host) };
-        Ok(Replica::new(node, state))
+        // The node runs whether handles are left or not, and so does its port for metrics.
+        let kept = own.clone();
+        tokio::spawn(async move { kept.stopped().await });
+        Ok(Replica::new(handle::Node::new(router, shared, Some(own)), state))
     }
 
     pub(crate) fn restore(self, mut node: NodeSettings, backup: &Path) -> Result<Backup, StartError> {
@@ -199,14 +197,16 @@ fn forget_repair(
     Ok(move || Repair::forget(&dir, &cluster, id).map_err(|source| StartError::data_dir(&dir, source)))
 }
 
-/// Has the `node` monitored if there is an `address` for its metrics. Returns where they are served.
+/// Starts the monitoring of a `node` if there is an `address` for its metrics.
 #[cfg(feature = "monitoring")]
 async fn monitor(
-    node: &ClusterNode,
+    node: &mut NodeSettings,
+    repair: &Repair,
     address: Option<std::net::SocketAddr>,
-    shared: &Arc<Shared>,
-) -> Result<Option<std::net::SocketAddr>, StartError> {
+) -> Result<Option<Monitoring>, StartError> {
     let Some(address) = address else { return Ok(None) };
-    let served = node.serve_metrics(address, node.monitor(Observer::new(shared.clone()))).await;
-    served.map(Some).map_err(|error| StartError::Setting(format!("cannot listen at {address} for `metrics`: {error}")))
+    let mut monitoring = Monitoring::new(node, repair.clone())?;
+    let listening = monitoring.listen(address).await;
+    listening.map_err(|error| StartError::Setting(format!("cannot listen at {address} for `metrics`: {error}")))?;
+    Ok(Some(monitoring))
 }

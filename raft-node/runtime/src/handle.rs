@@ -357,7 +357,7 @@ impl Raft {
     }
 
     /// The way on which this node asks its members: the peers' own connections, where it can. Only a node that
-    /// [accepts forwarding](crate::Builder::accept_forwarding) has one.
+    /// comes from [`Node::launch`](crate::Node::launch) has one.
     #[doc(hidden)]
     pub fn forwarder(&self) -> Option<&Forwarder> {
         self.links.forwarder.as_ref()

@@ -21,15 +21,17 @@ mod handle;
 
 mod event_loop;
 
-mod node_handle;
-
-pub mod server;
-
 #[doc(hidden)]
 pub mod cluster;
 
 #[doc(hidden)]
 pub mod repair;
+
+mod port;
+
+mod node_handle;
+
+pub mod server;
 
 mod node;
 
@@ -57,6 +59,7 @@ pub use node::backup::directory::{back_up, back_up_group};
 pub use node::builder::Builder;
 pub use node::node_builder::NodeBuilder;
 pub use node::recover::Survivor;
+pub use node::serving::LaunchedNode;
 pub use node::settings::{NodeSettings, ScrubPass};
 pub use node::shortfall::Shortfall;
 pub use node::stopped::StoredLog;

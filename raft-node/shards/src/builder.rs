@@ -17,7 +17,7 @@ use crate::follow::Follower;
 use crate::handle::Shards;
 use crate::host::{Host, Open};
 use crate::map::Map;
-use crate::route::{Resolver, candidates};
+use crate::route;
 use crate::steps::Own;
 
 /// Collects what a node of [`Shards`] needs. That is what a [`ReplicaBuilder`] needs, and its settings hold for each shard.
@@ -122,7 +122,7 @@ impl<A: Replicated> ShardsBuilder<A> {
             return Err(StartError::Setting(format!("`zone` {why}")).into());
         }
         let known = watch::Sender::default();
-        let candidates = |home| candidates(known.subscribe(), home);
+        let candidates = |home| route::candidates(known.subscribe(), home);
         let (groups, home) = Groups::start(self.node, self.replica, Map::default(), candidates).await?;
         let host = Arc::new(Host {
             own: Own { id: home.id(), disk: groups.node().disk_id() },
@@ -134,8 +134,7 @@ impl<A: Replicated> ShardsBuilder<A> {
             known,
             scratch: Mutex::default(),
         });
-        let resolver = Resolver::new(host.clone());
-        host.groups.resolve_with(move |_, request| resolver.resolve(request));
+        route::resolve_requests(&host);
         match Follower::start(host.clone()).await {
             Ok(follower) => Ok(Shards::new(host, follower)),
             Err(error) => {

@@ -60,7 +60,7 @@ impl<A: Replicated> Host<A> {
 
     /// Runs a task until the node stops.
     pub(crate) fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
-        self.groups.host().spawn(task);
+        self.groups.node().spawn(task);
     }
 
     /// The address of a member of the home group.

@@ -48,21 +48,27 @@ pub(crate) fn candidates(known: watch::Receiver<Known>, home: Raft) -> Candidate
     })
 }
 
-/// Answers the requests that name no group which is open on this node.
-pub(crate) struct Resolver<A> {
-    host: Arc<Host<A>>,
-    /// Callers are sent to each holder in turn, since any of them may be down.
-    turn: AtomicUsize,
+/// Has the node answer the requests that name no group which is open on it.
+pub(crate) fn resolve_requests<A: Replicated>(host: &Arc<Host<A>>) {
+    // The node owns this closure, so the closure must not own the node.
+    let weak = Arc::downgrade(host);
+    let turn = AtomicUsize::new(0);
+    host.groups.resolve_with(move |request| {
+        let host = weak.upgrade().ok_or(Response::ShuttingDown)?;
+        Resolver { host: &host, turn: &turn }.resolve(request)
+    });
 }
 
-impl<A: Replicated> Resolver<A> {
-    pub(crate) fn new(host: Arc<Host<A>>) -> Self {
-        Resolver { host, turn: AtomicUsize::new(0) }
-    }
+struct Resolver<'a, A> {
+    host: &'a Host<A>,
+    /// Callers are sent to each holder in turn, since any of them may be down.
+    turn: &'a AtomicUsize,
+}
 
+impl<A: Replicated> Resolver<'_, A> {
     /// The group that serves the request here, or else the response. Only a group that is gone for good gets a final
     /// [`Response::Refused`].
-    pub(crate) fn resolve(&self, request: &Request) -> Result<GroupId, Response> {
+    fn resolve(&self, request: &Request) -> Result<GroupId, Response> {
         let no_shard = || Response::BadRequest(format!("group {} is no shard", request.group()));
         let (shard, generation) = ShardId::of(request.group()).ok_or_else(no_shard)?;
         let is_exact = generation != ShardId::ANY_GENERATION;
@@ -97,7 +103,7 @@ impl<A: Replicated> Resolver<A> {
 
     /// This node's map may lag. Only the home group's leader says that there is no such shard.
     fn unknown(&self, shard: ShardId, error: &MapError) -> Response {
-        let Host { home, known, own, .. } = &*self.host;
+        let Host { home, known, own, .. } = self.host;
         let leader = *home.raft().leader().borrow();
         if leader != Some(own.id) {
             return self.redirect(leader);

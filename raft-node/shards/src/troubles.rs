@@ -63,11 +63,13 @@ impl Lasting {
 pub(crate) fn watch<A: Replicated>(host: Arc<Host<A>>, follower: &Arc<Follower<A>>) -> Arc<Mutex<Findings>> {
     let findings = Arc::new(Mutex::new(Findings::default()));
     #[cfg(feature = "monitoring")]
-    host.groups.host().monitor_shards(Arc::new(monitored::Monitored {
-        host: Arc::downgrade(&host),
-        follower: Arc::downgrade(follower),
-        findings: findings.clone(),
-    }));
+    if let Some(monitoring) = host.groups.monitoring() {
+        monitoring.findings().add_shards(Arc::new(monitored::Monitored {
+            host: Arc::downgrade(&host),
+            follower: Arc::downgrade(follower),
+            findings: findings.clone(),
+        }));
+    }
     let defects = Arc::new(Mutex::default());
     condition::answer_queries(&host, defects.clone());
     let conditions = Arc::new(Mutex::default());

@@ -2,8 +2,8 @@
 
 use std::io;
 use std::path::Path;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, OnceLock};
 use std::time::SystemTime;
 
 use prometheus_client::metrics::gauge::ConstGauge;
@@ -13,15 +13,14 @@ use raft_net::tcp::ServerIdentity;
 use raft_node::{Checks, Raft};
 use raft_node_api::facts::names::{HAS_HISTORY, ONLY_HTTPS, STORE_BYTES, STORE_KEYS};
 use raft_node_cluster::monitoring::Application;
-use raft_node_kv::commands::{Phase, Progress};
+use raft_node_kv::commands::Phase;
 use raft_node_kv::service::{ALARM, KvService};
 use raft_node_runtime::disk::{Disk, Quota, UsedUp};
 use tokio::sync::watch;
 
 use super::checks::StoreComparison;
 
-/// What the monitor and the services share. It exists before the store is open.
-#[derive(Default)]
+/// What the monitor and the services share.
 pub(super) struct KvApplication {
     /// The certificate of `[etcd]`, if there is one.
     pub(super) port_certificate: Option<watch::Receiver<ServerIdentity>>,
@@ -30,46 +29,33 @@ pub(super) struct KvApplication {
     pub(super) is_ready_only_when_listed: bool,
     /// See [`ONLY_HTTPS`].
     pub(super) has_only_https_peers: AtomicBool,
-    /// There once the node runs.
-    pub(super) kv_service: OnceLock<Arc<KvService>>,
+    pub(super) kv_service: Arc<KvService>,
     pub(super) comparison: StoreComparison,
-}
-
-impl KvApplication {
-    fn progress(&self) -> Option<Progress> {
-        self.kv_service.get().map(|kv_service| kv_service.progress())
-    }
 }
 
 impl Application for KvApplication {
     fn measure_disk(&self, data_dir: &Path, status: &Status) -> io::Result<(Disk, u64)> {
-        self.kv_service.get().ok_or(io::ErrorKind::NotFound)?.measure_disk(data_dir, status)
+        self.kv_service.measure_disk(data_dir, status)
     }
 
     fn quota(&self) -> Option<Quota> {
-        self.kv_service.get()?.quota()
+        self.kv_service.quota()
     }
 
     fn set_short_of_space(&self, is_short: bool) {
-        if let Some(kv_service) = self.kv_service.get() {
-            kv_service.set_short_of_space(is_short);
-        }
+        self.kv_service.set_short_of_space(is_short);
     }
 
     fn limit_writes(&self, bytes: u64, when_used_up: UsedUp) {
-        if let Some(kv_service) = self.kv_service.get() {
-            kv_service.limit_writes(bytes, when_used_up);
-        }
+        self.kv_service.limit_writes(bytes, when_used_up);
     }
 
     fn advice_when_full(&self) -> &'static str {
-        self.kv_service.get().map_or("add space", |kv_service| kv_service.advice_when_full())
+        self.kv_service.advice_when_full()
     }
 
     fn observe(&self, raft: &Raft, status: &Status, checks: &Checks) {
-        if let Some(kv_service) = self.kv_service.get() {
-            self.comparison.look(raft, &status.membership, checks, kv_service.store());
-        }
+        self.comparison.look(raft, &status.membership, checks, self.kv_service.store());
     }
 
     fn local_problem(&self, time: SystemTime) -> Option<String> {
@@ -86,20 +72,18 @@ impl Application for KvApplication {
     }
 
     fn alarm(&self) -> Option<String> {
-        self.progress()?.has_alarm.then(|| ALARM.to_owned())
+        self.kv_service.progress().has_alarm.then(|| ALARM.to_owned())
     }
 
     fn counters(&self) -> Vec<(&'static str, u64)> {
         let mut counters = self.comparison.counters();
-        if let Some(kv_service) = self.kv_service.get() {
-            counters.push((STORE_BYTES, kv_service.store().size()));
-            counters.extend(kv_service.key_count().map(|keys| (STORE_KEYS, keys)));
-        }
+        counters.push((STORE_BYTES, self.kv_service.store().size()));
+        counters.extend(self.kv_service.key_count().map(|keys| (STORE_KEYS, keys)));
         if let Some(certificate) = &self.port_certificate {
             let expires = certificate.borrow().valid_until().duration_since(SystemTime::UNIX_EPOCH);
             counters.push(("etcd.certificate.expires", expires.unwrap_or_default().as_secs()));
         }
-        if self.progress().is_some_and(|now| now.phase == Phase::On) {
+        if self.kv_service.progress().phase == Phase::On {
             counters.push((HAS_HISTORY, 1));
         }
         if self.has_only_https_peers.load(Ordering::Relaxed) {
@@ -111,7 +95,7 @@ impl Application for KvApplication {
     /// Tools list the members as soon as a node in place of etcd is ready.
     fn lacks(&self) -> Option<String> {
         let is_open = self.port_metrics.as_ref().is_some_and(|port| port.is_open());
-        let is_listed = self.kv_service.get().is_some_and(|kv_service| kv_service.is_announced());
+        let is_listed = self.kv_service.is_announced();
         (self.is_ready_only_when_listed && !(is_open && is_listed)).then(|| "it does not serve clients yet".to_owned())
     }
 
@@ -121,19 +105,22 @@ impl Application for KvApplication {
         status: &Status,
         _: &std::collections::BTreeMap<String, u64>,
     ) {
-        if let Some((port, kv_service)) = self.port_metrics.as_ref().zip(self.kv_service.get()) {
-            port.register_as_etcd(registry, kv_service, status);
+        if let Some(port) = &self.port_metrics {
+            port.register_as_etcd(registry, &self.kv_service, status);
         }
     }
 
     fn register(&self, registry: &mut Registry) {
         self.port_metrics.iter().for_each(|api| api.register(registry));
-        let backup = self.kv_service.get().and_then(|kv_service| kv_service.last_backup());
+        let backup = self.kv_service.last_backup();
         let seconds =
             backup.and_then(|time| time.duration_since(SystemTime::UNIX_EPOCH).ok()).unwrap_or_default().as_secs();
         let help = "When the node last sent a whole backup; 0 if it has not since its start";
         registry.register("backup_timestamp_seconds", help, ConstGauge::new(seconds.cast_signed()));
-        let Some(now) = self.progress().filter(|now| now.phase == Phase::On) else { return };
+        let now = self.kv_service.progress();
+        if now.phase != Phase::On {
+            return;
+        }
         for (name, help, value) in [
             ("history_revision", "The current revision", now.revision),
             ("history_compacted_revision", "The oldest revision that can be read", now.compacted),

@@ -242,7 +242,7 @@ async fn ask_others_in_doubt(raft: &Raft, application: &KvApplication, own: &Sta
 
 /// The statuses of the other members that answer.
 async fn ask_others(raft: &Raft, application: &KvApplication) -> Vec<NodeStatus> {
-    let Some(kv_service) = application.kv_service.get() else { return Vec::new() };
+    let kv_service = &application.kv_service;
     let others: Vec<_> = raft.addresses().borrow().keys().copied().filter(|id| *id != raft.id()).collect();
     let (forwarder, end) = (kv_service.forwarder(), Instant::now() + ASK_TIMEOUT);
     let answers = join_all(others.into_iter().map(|id| status::fetch(&forwarder, id, end))).await;

@@ -9,15 +9,16 @@ use anyhow::{Context as _, Result};
 use raft_net::TlsIdentity;
 use raft_node::config::NodeConfig;
 use raft_node::kv::{KvIdentity, KvStore};
-use raft_node::{Damage, Fatal, GroupOptions};
-use raft_node_client::Dialler;
-use raft_node_cluster::node::{ClusterNode, Repairs, Settings};
+use raft_node::{Damage, Fatal, GroupOptions, Node};
+use raft_node_cluster::monitoring::Monitoring;
 use raft_node_kv::commands::Phase;
 use raft_node_kv::service::{Bootstrap, KvService, Rules};
 use raft_node_runtime::NodeSettings;
+use raft_node_runtime::repair::{Repair, Repairs};
 use raft_storage::Identity;
 use tokio::sync::{oneshot, watch};
 
+use super::application::KvApplication;
 use super::certificates::Certificates;
 use super::drop_in::InPlaceOfEtcd;
 use super::repair::{self, End};
@@ -37,28 +38,28 @@ pub(crate) async fn run(mut config: NodeConfig, joins: bool, signals: Signals) -
     }
     let in_place = InPlaceOfEtcd::new(&config)?;
     let certificates = Certificates::load(&config, Some(in_place.other_cluster()))?;
-    let node = ClusterNode::open(settings(&config, certificates.current()))?;
-    config.join |= node.repair().joins();
-    if joins || node.repair().joins() {
+    let repairs = if config.repair { Repairs::WithRestarts } else { Repairs::Never };
+    let repair = Repair::open(&config.data_dir, layout::LAYOUT, &config.cluster, config.id, repairs)?;
+    config.join |= repair.joins();
+    if joins || repair.joins() {
         config.initial_members.clear();
     }
-    let serve = async |signals| Box::pin(serve(&config, &node, in_place, certificates, signals)).await;
-    repair::around(&config, &node, signals, serve).await
+    let tls = certificates.current();
+    let mut settings = node_settings(&config, tls.clone());
+    // It outlasts the node, so that probes are answered while a repair is prepared.
+    let mut monitoring = Monitoring::new(&mut settings, repair.clone())?;
+    let parts = Parts { settings, repair: repair.clone(), monitoring: &mut monitoring, in_place, certificates };
+    let serve = async |signals| Box::pin(serve(&config, parts, signals)).await;
+    repair::around(&config, &repair, tls, signals, serve).await
 }
 
-fn settings(config: &NodeConfig, tls: watch::Receiver<TlsIdentity>) -> Settings {
-    let first = tls.borrow().clone();
-    Settings {
-        id: config.id,
-        cluster: config.cluster.clone(),
-        data_dir: config.data_dir.clone(),
-        layout: layout::LAYOUT,
-        tls,
-        dialler: Dialler::new(config.net_settings(), first),
-        limits: config.limits.service,
-        policy: KvService::policy(config.raft.election_timeout),
-        repairs: if config.repair { Repairs::WithRestarts } else { Repairs::Never },
-    }
+/// What exists before the node is started.
+struct Parts<'a> {
+    settings: NodeSettings,
+    repair: Repair,
+    monitoring: &'a mut Monitoring,
+    in_place: InPlaceOfEtcd,
+    certificates: Certificates<TlsIdentity>,
 }
 
 /// Reads the certificates that a start would read, and returns what it would warn of.
@@ -121,26 +122,17 @@ pub(crate) fn refuse_replica(config: &NodeConfig, advice: &str) -> Result<()> {
     Ok(())
 }
 
-async fn serve(
-    config: &NodeConfig,
-    node: &ClusterNode,
-    in_place: InPlaceOfEtcd,
-    certificates: Certificates<TlsIdentity>,
-    Signals { mut stop, reload }: Signals,
-) -> Result<End> {
+async fn serve(config: &NodeConfig, parts: Parts<'_>, Signals { mut stop, reload }: Signals) -> Result<End> {
+    let Parts { settings, repair, monitoring, in_place, certificates } = parts;
     let data_dir = config.data_dir.clone();
     let has_request = new_cluster::starts_with_request(config);
     let mut services = Services::prepare(config)?;
-    let application = services.application.clone();
-    let findings = node.monitor(application.clone());
     if let Some(address) = config.metrics_listen {
-        let served = node.serve_metrics(address, findings.clone()).await;
-        served.with_context(|| format!("cannot listen at `metrics.listen`, {address}"))?;
+        monitoring.listen(address).await.with_context(|| format!("cannot listen at `metrics.listen`, {address}"))?;
     }
-    services.serve_probes(&findings)?;
-    let tls = certificates.current().borrow().clone();
-    let starting = start(config, node, tls, &services);
-    let kv_service = tokio::select! {
+    services.serve_probes(monitoring.findings())?;
+    let starting = start(config, settings, repair.clone(), monitoring, &services);
+    let (node, application) = tokio::select! {
         started = starting => started?,
         // Reading a large log or restoring a snapshot can take minutes. No request has been answered yet, so the node
         // need not be stopped in an orderly way.
@@ -149,10 +141,11 @@ async fn serve(
             return Ok(End::Stopped);
         }
     };
+    let kv_service = &application.kv_service;
     let (raft, store) = (kv_service.raft().clone(), kv_service.store().clone());
-    services.start(kv_service.clone(), findings, node.repair().clone());
+    services.start(kv_service.clone(), monitoring.findings().clone(), repair.clone());
     node.spawn(secret_peers::follow(config.clone(), application.clone(), certificates.sender()));
-    services.keep_certificates(node, certificates, reload);
+    services.keep_certificates(&node, certificates, reload);
     let mut end = End::Stopped;
     let failure = tokio::select! {
         biased;
@@ -161,7 +154,7 @@ async fn serve(
             tracing::error!(error = %failure, "the node stops");
             Some(failure)
         }
-        ended = in_place.watch(&raft, &application, node.repair()) => ended.err(),
+        ended = in_place.watch(&raft, &application, &repair) => ended.err(),
         failure = services.cannot_serve() => Some(failure),
         _ = stop => None,
         () = new_cluster::requested(config, &raft), if !has_request => {
@@ -169,10 +162,10 @@ async fn serve(
             None
         }
     };
-    node.report_stopping();
+    monitoring.report_stopping();
     services.stop().await;
     kv_service.stop();
-    node.shut_down().await;
+    node.shutdown_gracefully().await;
     let stopped = raft.stopped().await;
     // Whichever part has noticed that first. Without a record, a restart would begin anew in an empty directory.
     if data_dir.join(layout::LOG).try_exists().is_ok_and(|exists| !exists) {
@@ -206,28 +199,33 @@ async fn open_store(config: &NodeConfig) -> Result<KvStore> {
 
 async fn start(
     config: &NodeConfig,
-    node: &ClusterNode,
-    tls: TlsIdentity,
+    mut settings: NodeSettings,
+    repair: Repair,
+    monitoring: &Monitoring,
     services: &Services,
-) -> Result<Arc<KvService>> {
-    if !tls.names_own_host() {
+) -> Result<(Node, Arc<KvApplication>)> {
+    if !settings.tls()?.names_own_host() {
         tracing::warn!(
             "the certificate for peers does not name the host of this member's peer URL, so they will refuse it"
         );
     }
     let store = open_store(config).await?;
     let watched = store.monitor();
+    settings.scrub_also = Some(Box::new(store.scrub()));
+    if config.etcd.is_some() || watched.progress().borrow().phase != Phase::Off {
+        // Watchers at the followers wait for this news.
+        settings.change_home(|home| home.tune(|config| config.commit_notification_delay = Duration::ZERO));
+    }
     let rules = Rules {
         access: config.access.clone(),
         max_value_bytes: config.limits.max_value_bytes,
         quota_bytes: config.quota_bytes,
     };
     let bootstrap = Bootstrap { initial_members: config.initial_members.clone(), data_dir: config.data_dir.clone() };
-    let serve = |router| {
-        let kv_service = KvService::new(router, watched, rules, services.duties.clone(), bootstrap);
-        services.application.kv_service.get_or_init(|| kv_service).clone()
-    };
-    let kv_service = node.start(node_settings(config, tls, &store), store, serve).await?;
+    let launched = Node::launch(settings, repair, store, KvService::policy(config.raft.election_timeout)).await?;
+    let kv_service = KvService::new(launched.router(), watched, rules, services.duties.clone(), bootstrap);
+    let application = Arc::new(services.application(kv_service.clone()));
+    let node = monitoring.serve(launched, kv_service.clone(), application.clone()).await;
 
     let (raft, id) = (kv_service.raft(), config.id);
     let address = raft.address().unwrap_or(config.listen);
@@ -245,16 +243,12 @@ async fn start(
     if raft.status().await.is_ok_and(|status| status.membership.members().is_empty()) {
         tracing::info!("{}", advice::of(config).awaits_cluster(id));
     }
-    Ok(kv_service)
+    Ok((node, application))
 }
 
-/// Describes the node around the `store`.
-fn node_settings(config: &NodeConfig, tls: TlsIdentity, store: &KvStore) -> NodeSettings {
-    let mut settings = config.raft.clone();
-    if config.etcd.is_some() || store.monitor().progress().borrow().phase != Phase::Off {
-        // Watchers at the followers wait for this news.
-        settings.commit_notification_delay = Duration::ZERO;
-    }
+/// Describes the node, except for what depends on its store.
+fn node_settings(config: &NodeConfig, tls: watch::Receiver<TlsIdentity>) -> NodeSettings {
+    let settings = config.raft.clone();
     let tune = move |config: &mut raft_core::Config| {
         // The seed of the timeouts stays the one that was drawn.
         let seed = config.seed;
@@ -271,14 +265,15 @@ fn node_settings(config: &NodeConfig, tls: TlsIdentity, store: &KvStore) -> Node
         node.listen_at_each.clone_from(&drop_in.peer_listeners);
         node.is_unreachable = drop_in.peer_trust.check().is_err();
     }
-    node.tls = Some(tls);
+    node.tls = Some(tls.borrow().clone());
+    node.renewed_tls = Some(tls);
+    node.service_limits = config.limits.service;
     node.peers.clone_from(&config.peers);
     node.net = config.net_settings();
     node.storage.engine = config.engine;
     node.storage.journal.direct_io = config.direct_io;
     node.scrub_rate = config.scrub_bytes_per_second;
     node.scrub_pause = config.scrub_pause;
-    node.scrub_also = Some(Box::new(store.scrub()));
     node.home = GroupOptions::new().join(config.join).snapshot_policy(config.snapshot.clone()).tune(tune);
     node.timings = config.timings;
     node.advice = advice::of(config);

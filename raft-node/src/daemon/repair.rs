@@ -3,9 +3,11 @@
 use std::pin::pin;
 
 use anyhow::Result;
+use raft_net::TlsIdentity;
 use raft_node::config::NodeConfig;
-use raft_node_cluster::node::ClusterNode;
-use tokio::sync::oneshot;
+use raft_node_client::Dialler;
+use raft_node_runtime::repair::Repair;
+use tokio::sync::{oneshot, watch};
 
 use super::errors::told;
 use super::remedy::{self, NeedsRepair};
@@ -19,10 +21,11 @@ pub(crate) enum End {
     Restart,
 }
 
-/// Has `serve` run the `node`.
+/// Has `serve` run the node, whose certificate is in `tls`.
 pub(super) async fn around(
     config: &NodeConfig,
-    node: &ClusterNode,
+    repair: &Repair,
+    tls: watch::Receiver<TlsIdentity>,
     Signals { mut stop, reload }: Signals,
     serve: impl AsyncFnOnce(Signals) -> Result<End>,
 ) -> Result<End> {
@@ -40,7 +43,7 @@ pub(super) async fn around(
             let _ = end.send(());
             return serving.await.map(|_| End::Stopped);
         }
-        () = node.repair().restart_wanted() => {
+        () = repair.restart_wanted() => {
             let _ = end.send(());
             // The files are set aside however the node ends.
             if let Err(error) = serving.await {
@@ -49,10 +52,11 @@ pub(super) async fn around(
             return Ok(if stop.try_recv().is_ok() { End::Stopped } else { End::Restart });
         }
     };
+    let dialler = Dialler::new(config.net_settings(), tls.borrow().clone());
     let prepared = tokio::select! {
         biased;
         _ = stop => Err("it was asked to stop".to_owned()),
-        prepared = node.prepare_repair(found.cause()) => prepared,
+        prepared = repair.prepare(&dialler, found.cause()) => prepared,
     };
     prepared.map(|()| End::Restart).map_err(|why| found.not_repaired(&why).into())
 }

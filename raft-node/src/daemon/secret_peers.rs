@@ -30,7 +30,7 @@ type PeerAddresses = BTreeMap<NodeId, String>;
 /// Runs until the node stops. It also runs without a secret or an authority, since the next start may have both.
 pub(super) async fn follow(config: NodeConfig, application: Arc<KvApplication>, identity: watch::Sender<TlsIdentity>) {
     let Some(drop_in) = &config.drop_in else { return };
-    let Some(kv_service) = application.kv_service.get() else { return };
+    let kv_service = &application.kv_service;
     let mut follower = Follower {
         config: &config,
         drop_in,

@@ -5,10 +5,10 @@ use std::sync::Arc;
 use anyhow::{Context as _, Result};
 use raft_net::TlsIdentity;
 use raft_net::tcp::ServerIdentity;
+use raft_node::Node;
 use raft_node::config::NodeConfig;
 use raft_node::config::drop_in::DropIn;
 use raft_node_cluster::monitoring::Findings;
-use raft_node_cluster::node::ClusterNode;
 use raft_node_etcd as etcd;
 use raft_node_kv::commands::Failure;
 use raft_node_kv::commands::Phase;
@@ -18,13 +18,13 @@ use tokio::sync::Notify;
 
 use super::application::KvApplication;
 use super::certificates::Certificates;
+use super::checks::StoreComparison;
 use super::new_cluster;
 
 /// Made before the node starts, so that a port that is taken or a wrong certificate changes nothing.
 pub(super) struct Services {
     config: NodeConfig,
     pub(super) duties: Duties,
-    pub(super) application: Arc<KvApplication>,
     /// Those of `[etcd]`, until they are [kept](Self::keep_certificates).
     certificates: Option<Certificates<ServerIdentity>>,
     port: Option<etcd::Port>,
@@ -88,26 +88,26 @@ impl Services {
             .map(|etcd| etcd::Port::bind(etcd.into(), certificates.as_ref().map(Certificates::current)));
         let port = port.transpose()?;
         let duties = Duties { url: port.as_ref().map(etcd::Port::url), ..duties };
-        let application = KvApplication {
-            port_certificate: certificates.as_ref().map(Certificates::current),
-            port_metrics: port.as_ref().map(etcd::Port::metrics),
-            is_ready_only_when_listed: config.drop_in.is_some(),
-            ..KvApplication::default()
-        };
-        Ok(Services {
-            config: config.clone(),
-            duties,
-            application: Arc::new(application),
-            certificates,
-            port,
-            server: None,
-        })
+        Ok(Services { config: config.clone(), duties, certificates, port, server: None })
+    }
+
+    /// To be called before the services [start](Self::start).
+    pub(super) fn application(&self, kv_service: Arc<KvService>) -> KvApplication {
+        KvApplication {
+            kv_service,
+            port_certificate: self.certificates.as_ref().map(Certificates::current),
+            port_metrics: self.port.as_ref().map(etcd::Port::metrics),
+            is_ready_only_when_listed: self.config.drop_in.is_some(),
+            has_only_https_peers: false.into(),
+            comparison: StoreComparison::default(),
+        }
     }
 
     /// Listens at `--listen-metrics-urls`.
     pub(super) fn serve_probes(&self, findings: &Arc<Findings>) -> Result<()> {
         if let Some(drop_in) = &self.config.drop_in {
-            let served = etcd::serve_probes(&drop_in.metrics, findings, self.application.port_certificate.as_ref());
+            let certificate = self.certificates.as_ref().map(Certificates::current);
+            let served = etcd::serve_probes(&drop_in.metrics, findings, certificate.as_ref());
             served.context("metrics cannot be served (--listen-metrics-urls)")?;
         }
         Ok(())
@@ -141,12 +141,7 @@ impl Services {
     }
 
     /// Watches the files of the node's `own` certificate, and those of `[etcd]`. Both are read at once on a `reload`.
-    pub(super) fn keep_certificates(
-        &mut self,
-        node: &ClusterNode,
-        own: Certificates<TlsIdentity>,
-        reload: Arc<Notify>,
-    ) {
+    pub(super) fn keep_certificates(&mut self, node: &Node, own: Certificates<TlsIdentity>, reload: Arc<Notify>) {
         let (for_node, for_port) = (Arc::new(Notify::new()), Arc::new(Notify::new()));
         node.spawn(own.keep(for_node.clone()));
         if let Some(port) = self.certificates.take() {

@@ -81,3 +81,8 @@ pub trait Application: Send + Sync {
         None
     }
 }
+
+/// An application that adds nothing.
+pub(super) struct Plain;
+
+impl Application for Plain {}

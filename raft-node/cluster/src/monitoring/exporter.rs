@@ -25,7 +25,6 @@ use raft_core::Status;
 use raft_net::ports::{Activity, CLIENT_TIMEOUT, OpenFiles, Origin, Places};
 use raft_node_api::facts::names::{APP_REQUIRED_VERSION, APP_VERSION, DIGEST_INDEX, STORE_BYTES, STORE_KEYS};
 use raft_node_api::protocol::NodeStatus;
-use raft_node_runtime::server::{Service, ServiceLimits};
 use raft_node_runtime::{Durations, Raft};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpListener;
@@ -37,7 +36,7 @@ use super::health::{ANSWER_WITHIN, Cause, Health, Unhealthy, in_time};
 use super::page::{self, Page};
 use super::probes::{self, Probe};
 use super::shards::Overview;
-use super::status::{agreed_time_offset, counters, links};
+use super::status::{self, agreed_time_offset, links};
 use super::voters::tolerated_failures;
 
 const HTML: &str = "text/html; charset=utf-8";
@@ -150,14 +149,12 @@ pub async fn metrics(findings: &Findings, format: Exposition) -> Result<String, 
     let status = status_in_time(&raft).await?;
     let NodeStatus { mut metrics, not_ready, .. } = describe(findings, &raft, &status);
     metrics.insert("ready".to_owned(), u64::from(not_ready.is_empty()));
-    Ok(format.convert(render(status, metrics, waits(&raft), &*findings.node.application, findings.overview())))
+    Ok(format.convert(render(status, metrics, waits(&raft), findings.application(), findings.overview())))
 }
 
 /// What `raft-node status` would be told. It takes no connection, so it works with an expired certificate, too.
 fn describe(findings: &Findings, raft: &Raft, status: &Status) -> NodeStatus {
-    let (counters, problem) = (counters(raft.metrics(), findings), findings.problems().first);
-    let service = Service::new(raft.clone(), &findings.node.cluster, ServiceLimits::default());
-    service.metrics(Arc::new(move || counters.clone())).not_ready(move || problem.clone()).describe(raft, status)
+    status::status(raft.metrics(), findings).complete(&findings.node.cluster, raft, status)
 }
 
 impl Node {

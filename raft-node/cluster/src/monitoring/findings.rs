@@ -11,18 +11,17 @@ use raft_node_runtime::repair::Repair;
 use raft_node_runtime::{Checks, Raft};
 use tokio::sync::watch;
 
-use super::application::Application;
+use super::application::{Application, Plain};
 use super::shards::{Overview, Shards};
 
 /// What is known of a node before it starts.
-pub struct Node {
-    pub id: NodeId,
-    pub cluster: String,
-    pub data_dir: PathBuf,
+pub(super) struct MonitoredNode {
+    pub(super) id: NodeId,
+    pub(super) cluster: String,
+    pub(super) data_dir: PathBuf,
     /// Its certificate, as that is renewed.
-    pub tls: watch::Receiver<TlsIdentity>,
-    pub repair: Option<Repair>,
-    pub application: Arc<dyn Application>,
+    pub(super) tls: watch::Receiver<TlsIdentity>,
+    pub(super) repair: Repair,
 }
 
 /// Why clients cannot use a node, apart from what [`Raft::not_ready`] knows.
@@ -62,8 +61,10 @@ impl Look {
 
 /// The monitor writes these, and the client service, the exporter and the probes read them.
 pub struct Findings {
-    pub(super) node: Node,
-    /// There once the node runs.
+    pub(super) node: MonitoredNode,
+    /// There once the node has been launched.
+    pub(super) application: OnceLock<Arc<dyn Application>>,
+    /// There once the node has started.
     pub(super) raft: OnceLock<Raft>,
     /// There once a node with shards has opened its map.
     pub(super) shards: OnceLock<Arc<dyn Shards>>,
@@ -71,8 +72,14 @@ pub struct Findings {
 }
 
 impl Findings {
-    pub fn new(node: Node) -> Arc<Self> {
-        Arc::new(Findings { node, raft: OnceLock::new(), shards: OnceLock::new(), last: Mutex::default() })
+    pub(super) fn new(node: MonitoredNode) -> Arc<Self> {
+        Arc::new(Findings {
+            node,
+            application: OnceLock::new(),
+            raft: OnceLock::new(),
+            shards: OnceLock::new(),
+            last: Mutex::default(),
+        })
     }
 
     /// Has the node's `shards` monitored, too.
@@ -80,9 +87,9 @@ impl Findings {
         self.shards.get_or_init(|| shards);
     }
 
-    /// The bytes that must stay free on the disk, with what the application needs. `None` before the first look.
-    pub(crate) fn reserve(&self) -> Option<u64> {
-        self.last.lock().disk.map(|(_, reserve)| reserve)
+    /// Until the node has been launched, an application that adds nothing.
+    pub(super) fn application(&self) -> &dyn Application {
+        self.application.get().map_or(&Plain, |application| &**application)
     }
 
     pub(super) fn overview(&self) -> Option<Overview> {

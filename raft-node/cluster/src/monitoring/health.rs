@@ -90,7 +90,7 @@ impl Health {
 
     /// The `problem` says more than the alarm, if full disks have raised that.
     fn has_no_alarm(&self, demands: Demands, problem: Option<String>) -> Result<(), Unhealthy> {
-        match self.findings.node.application.alarm() {
+        match self.findings.application().alarm() {
             Some(alarm) if demands.needs_space => Err(Unhealthy { cause: Cause::Alarm, why: problem.unwrap_or(alarm) }),
             _ => Ok(()),
         }
@@ -120,7 +120,7 @@ impl Health {
         let (read, forwards) = tokio::join!(read, self.reaches_leader());
         read.and(forwards)?;
         let lacks = self.condition.as_ref().and_then(|lacks| lacks());
-        lacks.or_else(|| self.findings.node.application.lacks()).map_or(Ok(()), Err)
+        lacks.or_else(|| self.findings.application().lacks()).map_or(Ok(()), Err)
     }
 
     /// Asks the leader for its status, on the way that a forwarded write takes.
@@ -157,7 +157,7 @@ impl Health {
     /// A stale read, which only asks whether the node is alive, counts as served during any
     /// [work](super::Application::is_at_work) of the application.
     async fn read(&self, consistency: Consistency, limit: Duration, failure: &str) -> Result<(), String> {
-        let application = &self.findings.node.application;
+        let application = self.findings.application();
         let is_excused =
             || application.computes_checksum() || (consistency == Consistency::Stale && application.is_at_work());
         let excused = async {

@@ -1,10 +1,7 @@
-//! Monitors a node, whatever its state machine: health, metrics for Prometheus, and the status page.
+//! Monitors a node, whatever its state machine.
 //!
-//! A [`Monitor`] checks the running node, and notes its [`Findings`]. Those are told over HTTP by [`serve`], in the node's
-//! status by [`with_findings`], and to the probes of any other port by [`Health`]. What depends on the state machine
-//! comes from an [`Application`].
-//!
-//! It serves the program and `Replica`, and is no part of the library's interface.
+//! [`Monitoring`] checks the running node, and notes its [`Findings`]. Those are told over HTTP, in the node's status, and
+//! to the probes of any other port by [`Health`]. What depends on the state machine comes from an [`Application`].
 
 // Each module imports only those above it.
 mod application;
@@ -27,15 +24,16 @@ pub mod probes;
 
 mod exporter;
 
+mod running;
+
 #[cfg(test)]
 mod tests;
 
 pub use application::Application;
 pub use exporter::{DurationHistogram, Exporter, HealthDocument, metrics, serve};
 pub use exposition::Exposition;
-pub use findings::{Findings, Node};
+pub use findings::Findings;
 pub use health::{Cause, Health, Unhealthy};
 pub use leaders::split_brain;
-pub use monitor::Monitor;
+pub use running::Monitoring;
 pub use shards::{Overview, Shards};
-pub use status::with_findings;

@@ -10,8 +10,8 @@ use std::time::{Duration, Instant, SystemTime};
 
 use raft_core::{LogIndex, NodeId, Status};
 use raft_net::Reports;
-use raft_node_runtime::Raft;
 use raft_node_runtime::disk::{Space, UsedUp};
+use raft_node_runtime::{Node, Raft};
 use tokio::task::JoinHandle;
 
 use self::certificate::Certificate;
@@ -29,7 +29,8 @@ const IDLE_AFTER: Duration = Duration::from_secs(2);
 /// Pause after an attempt to hand over that has failed. Each attempt delays writes for a moment.
 const HAND_OVER_AGAIN_AFTER: Duration = Duration::from_secs(3);
 
-pub struct Monitor {
+pub(super) struct Monitor {
+    node: Node,
     /// The node's configured priority as a leader, and whether it is lowered to 0.
     priority: (u8, bool),
     findings: Arc<Findings>,
@@ -44,10 +45,19 @@ pub struct Monitor {
     handing_over: Option<JoinHandle<()>>,
 }
 
+/// The node is about to be stopped, or has stopped.
+impl Drop for Monitor {
+    fn drop(&mut self) {
+        let problem = Some("it is stopping".to_owned());
+        self.findings.last.lock().problems = Problems { first: problem.clone(), besides_space: problem };
+    }
+}
+
 impl Monitor {
     /// `priority` is the node's configured one, as a leader.
-    pub fn new(findings: Arc<Findings>, priority: u8) -> Self {
+    pub(super) fn new(node: Node, findings: Arc<Findings>, priority: u8) -> Self {
         Monitor {
+            node,
             priority: (priority, false),
             certificate: Certificate::new(findings.node.tls.clone()),
             findings,
@@ -61,7 +71,7 @@ impl Monitor {
     }
 
     /// Looks after the node until this future is dropped. From now on the node no longer counts as starting.
-    pub async fn run(&mut self, raft: &Raft) -> Infallible {
+    pub(super) async fn run(&mut self, raft: &Raft) -> Infallible {
         self.findings.raft.get_or_init(|| raft.clone());
         let mut state = raft.watch();
         let entries = || raft.metrics().storage.as_ref().map(|log| log.entries());
@@ -85,15 +95,9 @@ impl Monitor {
         }
     }
 
-    /// The node is about to be stopped.
-    pub fn stop(&mut self) {
-        let problem = Some("it is stopping".to_owned());
-        self.findings.last.lock().problems = Problems { first: problem.clone(), besides_space: problem };
-    }
-
     fn look(&mut self, raft: &Raft, status: &Status) {
         let findings = self.findings.clone();
-        let application = &findings.node.application;
+        let application = findings.application();
         let expires =
             findings.node.tls.borrow().valid_until().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
         findings.last.lock().certificate_expires = Some(expires.as_secs());
@@ -104,6 +108,7 @@ impl Monitor {
         application.observe(raft, status, &checks);
         // If the directory is gone, the node is about to notice.
         let Ok((disk, needed)) = application.measure_disk(&findings.node.data_dir, status) else { return };
+        self.node.keep_free(needed);
         let reserve = disk.reserve(needed);
         let room = disk.free.saturating_sub(reserve);
         application.set_short_of_space(disk.space(reserve).is_some_and(Space::is_short));

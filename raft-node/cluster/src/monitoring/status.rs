@@ -4,10 +4,13 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
+use futures_util::future::BoxFuture;
+use raft_core::GroupId;
 use raft_net::Reports;
 use raft_node_api::facts::names::{APP_CLOCK, APP_TIME, DIFFERS_FROM, DIGEST_INDEX, SHARED_PROBLEM, STORE_QUOTA};
-use raft_node_runtime::repair::Repair;
-use raft_node_runtime::server::Service;
+use raft_node_api::protocol::{Request, Response};
+use raft_node_runtime::request_log::Summary;
+use raft_node_runtime::server::{Batch, GroupService, ServiceStatus};
 use raft_node_runtime::{Checks, Metrics, Raft};
 
 use super::findings::Findings;
@@ -15,16 +18,43 @@ use super::shards::LOCAL_TROUBLES;
 
 type Counters = BTreeMap<String, u64>;
 
-/// Has the `service` of `raft` tell the findings to those who ask for its status.
-pub fn with_findings(service: Service, raft: &Raft, findings: Arc<Findings>) -> Service {
-    let metrics = raft.metrics().clone();
-    let found = findings.clone();
-    service.metrics(Arc::new(move || counters(&metrics, &found))).not_ready(move || not_ready(&findings))
+/// The service of a home group, whose status has the findings.
+pub(super) struct WithFindings {
+    pub(super) service: Arc<dyn GroupService>,
+    pub(super) metrics: Metrics,
+    pub(super) findings: Arc<Findings>,
+}
+
+impl GroupService for WithFindings {
+    fn serve(self: Arc<Self>, batch: Batch) {
+        self.service.clone().serve(batch);
+    }
+
+    /// The findings have the application's counters, too.
+    fn status(&self, caller: &str, request: &Request) -> Result<ServiceStatus, Response> {
+        self.service.status(caller, request).map(|_| status(&self.metrics, &self.findings))
+    }
+
+    fn resolve(&self, caller: &str, request: &Request) -> Result<GroupId, Response> {
+        self.service.resolve(caller, request)
+    }
+
+    fn summarize(&self, request: &Request) -> Option<Summary> {
+        self.service.summarize(request)
+    }
+
+    fn run(self: Arc<Self>) -> BoxFuture<'static, ()> {
+        self.service.clone().run()
+    }
+}
+
+pub(super) fn status(metrics: &Metrics, findings: &Findings) -> ServiceStatus {
+    ServiceStatus::new(counters(metrics, findings), not_ready(findings))
 }
 
 /// Why the node cannot serve, beside what its Raft knows.
 fn not_ready(findings: &Findings) -> Option<String> {
-    let is_repaired = findings.node.repair.as_ref().is_some_and(Repair::is_running);
+    let is_repaired = findings.node.repair.is_running();
     let repair = is_repaired.then(|| "it is being repaired, and comes back by itself".to_owned());
     repair.into_iter().chain(findings.problems().first).reduce(|first, second| format!("{first}; {second}"))
 }
@@ -43,20 +73,20 @@ pub(super) fn agreed_time_offset(counters: &BTreeMap<String, u64>) -> Option<f64
     Some(nanos as f64 / 1e9)
 }
 
-pub(super) fn counters(metrics: &Metrics, findings: &Findings) -> Counters {
+fn counters(metrics: &Metrics, findings: &Findings) -> Counters {
     // First, so that the checks are no older than what the application has concluded from them.
-    let of_application = findings.node.application.counters();
+    let of_application = findings.application().counters();
     let mut counters = of_last_look(findings);
     let mut add = |name: &str, value: u64| {
         counters.insert(name.to_owned(), value);
     };
     of_application.into_iter().for_each(|(name, value)| add(name, value));
-    findings.node.repair.iter().flat_map(Repair::counters).for_each(|(name, value)| add(name, value));
+    findings.node.repair.counters().into_iter().for_each(|(name, value)| add(name, value));
     if let Some(overview) = findings.overview() {
         add(LOCAL_TROUBLES, overview.local_troubles as u64);
     }
     let authorities =
-        [findings.node.tls.borrow().authority_valid_until(), findings.node.application.authority_valid_until()];
+        [findings.node.tls.borrow().authority_valid_until(), findings.application().authority_valid_until()];
     if let Some(end) = authorities.into_iter().flatten().min() {
         add("authority.expires", end.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default().as_secs());
     }
@@ -115,7 +145,7 @@ pub(super) fn counters(metrics: &Metrics, findings: &Findings) -> Counters {
 }
 
 fn of_last_look(findings: &Findings) -> Counters {
-    let is_repaired = findings.node.repair.as_ref().is_some_and(Repair::is_running);
+    let is_repaired = findings.node.repair.is_running();
     let last = findings.last.lock();
     let mut counters = of_checks(&last.checks);
     let mut add = |name: &str, value: u64| {

@@ -2,20 +2,35 @@
 
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::time::Duration;
 
 use raft_core::NodeId;
-use raft_node_runtime::{Builder, Raft};
+use raft_node_api::protocol::{Request, Response};
+use raft_node_runtime::cluster::route::Policy;
+use raft_node_runtime::layout::Layout;
+use raft_node_runtime::repair::{Repair, Repairs};
+use raft_node_runtime::server::{Batch, GroupService, ServiceStatus, carry_out};
+use raft_node_runtime::{Node, NodeSettings};
+use raft_storage::Identity;
 use testkit::machines::Counter;
-use testkit::{CLUSTER, Site, eventually};
+use testkit::{CLUSTER, Site, TIMEOUT, eventually};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
-use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::watch;
+use tokio::net::TcpStream;
 
-use super::{Application, Findings, Monitor, Node, serve};
+use super::Monitoring;
+use super::application::Plain;
 
-struct Plain;
+const ANY_PORT: &str = "127.0.0.1:0";
 
-impl Application for Plain {}
+impl GroupService for Plain {
+    fn serve(self: Arc<Self>, batch: Batch) {
+        carry_out(batch);
+    }
+
+    fn status(&self, _: &str, _: &Request) -> Result<ServiceStatus, Response> {
+        Ok(ServiceStatus::default())
+    }
+}
 
 /// Asks for `path` until the response has all these `words`.
 async fn shows(address: SocketAddr, path: &str, words: &[&str]) {
@@ -29,52 +44,38 @@ async fn shows(address: SocketAddr, path: &str, words: &[&str]) {
     .await;
 }
 
-/// The findings of node 1, and the builder of its Raft.
-fn node(site: &Site, application: Arc<dyn Application>) -> (Arc<Findings>, Builder<Counter>) {
-    let id = NodeId(1);
-    let tls = site.node_tls(id);
-    let findings = Findings::new(Node {
-        id,
-        cluster: CLUSTER.to_owned(),
-        data_dir: site.dir().to_owned(),
-        tls: watch::channel(tls.clone()).1,
-        repair: None,
-        application,
-    });
-    let builder = Raft::builder(Counter::default()).identity(id, CLUSTER).data_dir(site.dir()).tls(tls);
-    (findings, builder.listen("127.0.0.1:0".parse().unwrap()))
-}
-
 #[tokio::test]
 async fn any_state_machine_gets_health_the_page_and_the_metrics_of_the_alerts() {
     let site = Site::new();
-    let (findings, builder) = node(&site, Arc::new(Plain));
-    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let address = listener.local_addr().unwrap();
-    tokio::spawn(serve(listener, findings.clone()));
+    let id = NodeId(1);
+    let mut settings = NodeSettings::default();
+    settings.identity = Some(Identity::new(CLUSTER, id));
+    settings.data_dir = Some(site.dir().to_owned());
+    settings.tls = Some(site.node_tls(id));
+    settings.listen = Some(ANY_PORT.parse().unwrap());
+    let repair = Repair::open(site.dir(), Layout::default(), CLUSTER, id, Repairs::Never).unwrap();
+    let mut monitoring = Monitoring::new(&mut settings, repair.clone()).unwrap();
+    monitoring.listen(ANY_PORT.parse().unwrap()).await.unwrap();
+    let address = monitoring.address().unwrap();
     shows(address, "/health", &[" 503 ", "it is starting"]).await;
 
-    let raft = builder.start().await.unwrap();
-    let mut monitor = Monitor::new(findings, 1);
-    let asking = async {
-        shows(address, "/health", &[" 200 ", "ready"]).await;
-        shows(address, "/", &["Node 1 leads", "expires in"]).await;
-        let metrics = [
-            "\nraft_ready 1\n",
-            "\nraft_certificate_expiry_timestamp_seconds ",
-            "\nraft_disk_free_bytes ",
-            "\nraft_disk_reserved_bytes ",
-            "\nraft_digest_differing_peers 0\n",
-            "\nraft_scrub_read_bytes_total ",
-        ];
-        shows(address, "/metrics", &metrics).await;
-    };
-    tokio::select! {
-        never = monitor.run(&raft) => match never {},
-        () = asking => {}
-    }
-    monitor.stop();
+    let policy = Policy { timeout: TIMEOUT, last_answer: Duration::ZERO, waits_out_refusals: true };
+    let launched = Node::launch(settings, repair, Counter::default(), policy).await.unwrap();
+    let node = monitoring.serve(launched, Arc::new(Plain), Arc::new(Plain)).await;
+    shows(address, "/health", &[" 200 ", "ready"]).await;
+    shows(address, "/", &["Node 1 leads", "expires in"]).await;
+    let metrics = [
+        "\nraft_ready 1\n",
+        "\nraft_certificate_expiry_timestamp_seconds ",
+        "\nraft_disk_free_bytes ",
+        "\nraft_disk_reserved_bytes ",
+        "\nraft_digest_differing_peers 0\n",
+        "\nraft_scrub_read_bytes_total ",
+    ];
+    shows(address, "/metrics", &metrics).await;
+
+    monitoring.report_stopping();
     shows(address, "/health", &[" 503 ", "it is stopping"]).await;
-    raft.shutdown();
-    raft.stopped().await.unwrap();
+    node.shutdown();
+    node.stopped().await.unwrap();
 }

@@ -14,6 +14,7 @@ mod tokens;
 
 use bytes::Bytes;
 pub use command::{AuthChange, AuthCommand, LogIn, PasswordHash, Permission};
+pub(crate) use needs::needs_of_history;
 pub use needs::{KeyAccess, Need, needs_of_command, needs_of_query};
 use serde::{Deserialize, Serialize};
 pub(crate) use state::Rights;

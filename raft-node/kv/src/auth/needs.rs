@@ -44,6 +44,13 @@ pub fn needs_of_command(command: &[u8]) -> Vec<Need> {
     needs
 }
 
+/// Like [`needs_of_command`], for a command that is decoded already.
+pub(crate) fn needs_of_history(command: &commands::Command) -> Vec<Need> {
+    let mut needs = Vec::new();
+    add_history(&mut needs, command);
+    needs
+}
+
 fn add_history(needs: &mut Vec<Need>, command: &commands::Command) {
     use commands::Command;
     match command {

@@ -3,15 +3,18 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
 use raft_core::GroupId;
 use raft_net::ClientConnection;
 use raft_node_api::kv::Refusal;
 use raft_node_api::protocol::{Request, Response};
-use raft_node_cluster::node::{FutureResponse, GroupService};
 use raft_node_runtime::RequestError;
 use raft_node_runtime::request_log::Summary;
+use raft_node_runtime::server::{Batch, GroupService, ServiceStatus, carry_out};
 
 use super::decoded::Decoded;
+use super::leader::FutureResponse;
+use super::writes::{ClientWrite, Write, Writes, explained};
 use super::{KvService, key_count, summary, users};
 use crate::access::{Access, Right};
 use crate::auth::Caller;
@@ -22,8 +25,15 @@ use crate::{auth, commands};
 pub const ALARM: &str = "the alarm NOSPACE is raised: if space is short, run `raft-node history compact`; if somebody has \
                          raised it, `etcdctl alarm disarm` clears it";
 
-/// The response to a request that the service carries out by itself. `None` leaves the request to the node.
-type Handled = Option<FutureResponse>;
+/// How a request is carried out that has passed all checks.
+enum Way {
+    /// The group gets it as it is, and the outcome goes straight to the caller.
+    Unchanged,
+    /// It is a write that can be proposed at once.
+    Write(Write),
+    /// It has to wait for something.
+    Task(FutureResponse),
+}
 
 /// What the settings allow clients.
 #[derive(Clone, Debug)]
@@ -44,6 +54,37 @@ fn bad_request(failure: Failure) -> Response {
 }
 
 impl GroupService for KvService {
+    /// Proposes all writes that need not wait in one batch. Only the others get a task.
+    fn serve(self: Arc<Self>, batch: Batch) {
+        let mut writes = Writes::new(self.clone());
+        carry_out(batch.into_iter().filter_map(|(ticket, request)| {
+            match self.admit(ticket.caller(), &request).and_then(|()| self.choose_way(ticket.caller(), &request)) {
+                Ok(Way::Unchanged) => return Some((ticket, request)),
+                Ok(Way::Write(write)) => writes.push(ticket, write),
+                Ok(Way::Task(response)) => ticket.respond_later(response),
+                Err(refusal) => ticket.respond(&refusal),
+            }
+            None
+        }));
+        writes.propose();
+    }
+
+    fn status(&self, name: &str, request: &Request) -> Result<ServiceStatus, Response> {
+        self.admit(name, request).map(|()| ServiceStatus::default())
+    }
+
+    fn summarize(&self, request: &Request) -> Option<Summary> {
+        summary::summarize(request)
+    }
+
+    fn run(self: Arc<Self>) -> BoxFuture<'static, ()> {
+        Box::pin(async move {
+            tokio::join!(self.duties.run(&self), key_count::keep_counting(&self));
+        })
+    }
+}
+
+impl KvService {
     /// A member has checked the rights of the clients that it speaks for.
     fn admit(&self, name: &str, request: &Request) -> Result<(), Response> {
         if !is_client(name) {
@@ -62,27 +103,29 @@ impl GroupService for KvService {
         }
     }
 
-    /// Checks the content of a request that was admitted, and carries it out unless the node can do that alone.
-    fn handle(self: &Arc<Self>, name: &str, request: &Request) -> Result<Handled, Response> {
+    /// Checks the content of a request that was admitted.
+    fn choose_way(self: &Arc<Self>, name: &str, request: &Request) -> Result<Way, Response> {
         match *request {
-            Request::Write { ref command, .. } => self.handle_write(name, request, command),
+            Request::Write { ref command, .. } => self.choose_way_of_write(name, request, command),
             Request::Read { group, consistency, ref query } => {
                 self.admit_query(auth::unwrap(query).1)?;
-                let Some(caller) = self.caller(name)?.filter(|_| group == GroupId::FIRST) else { return Ok(None) };
+                let Some(caller) = self.caller(name)?.filter(|_| group == GroupId::FIRST) else {
+                    return Ok(Way::Unchanged);
+                };
                 let (service, query) = (self.clone(), auth::wrap(&caller, query));
                 let request = request.clone();
-                Ok(Some(Box::pin(async move {
+                Ok(Way::Task(Box::pin(async move {
                     let answer = service.raft().read(query, consistency).await;
                     let response = answer.map_or_else(|error| service.leader.failed(&error), Response::Done);
                     users::explained(Some(&caller), &request, response)
                 })))
             }
-            Request::Bootstrap { group: GroupId::FIRST, is_dry_run } => {
-                Ok(Some(Box::pin(self.bootstrap.clone().respond(self.raft().clone(), name.to_owned(), is_dry_run))))
-            }
+            Request::Bootstrap { group: GroupId::FIRST, is_dry_run } => Ok(Way::Task(Box::pin(
+                self.bootstrap.clone().respond(self.raft().clone(), name.to_owned(), is_dry_run),
+            ))),
             _ => {
-                let Some(piece) = self.backups.handle(self.raft(), name, request) else { return Ok(None) };
-                Ok(Some(if is_client(name) {
+                let Some(piece) = self.backups.handle(self.raft(), name, request) else { return Ok(Way::Unchanged) };
+                Ok(Way::Task(if is_client(name) {
                     users::if_still_admitted(self.store(), name, request, piece)
                 } else {
                     piece
@@ -91,17 +134,7 @@ impl GroupService for KvService {
         }
     }
 
-    fn summarize(request: &Request) -> Option<Summary> {
-        summary::summarize(request)
-    }
-
-    async fn run(self: Arc<Self>) {
-        tokio::join!(self.duties.run(&self), key_count::keep_counting(&self));
-    }
-}
-
-impl KvService {
-    fn handle_write(self: &Arc<Self>, name: &str, request: &Request, encoded: &Bytes) -> Result<Handled, Response> {
+    fn choose_way_of_write(self: &Arc<Self>, name: &str, request: &Request, encoded: &Bytes) -> Result<Way, Response> {
         let is_client = is_client(name);
         let decoded = match commands::sharing(encoded, || Some(encoded.clone()), || Decoded::of(encoded)) {
             Ok(decoded) => Some(decoded),
@@ -125,14 +158,25 @@ impl KvService {
         self.budget.spend(encoded.len(), || stores_a_value && self.leads())?;
         let caller = self.caller(name)?;
         if phase != Phase::On && caller.is_none() {
-            return Ok(None);
+            return Ok(Way::Unchanged);
         }
+        let encoded_with_caller = self.wrap(caller.as_ref(), encoded.clone());
+        let has_rights = self.has_rights(&encoded_with_caller, decoded.as_ref());
         let command = decoded.and_then(|decoded| decoded.in_history(encoded));
-        let (service, encoded) = (self.clone(), self.wrap(caller.as_ref(), encoded.clone()));
-        let request = request.clone();
-        Ok(Some(Box::pin(async move {
-            let response = service.carry_out(command.as_ref(), encoded).await;
-            if is_client { users::explained(caller.as_ref(), &request, response) } else { response }
+        let client = is_client.then(|| Box::new(ClientWrite { caller, request: request.clone() }));
+        // `None` if the write has to wait.
+        let admitted = match &command {
+            _ if !has_rights => None,
+            Some(Command::Renew { .. } | Command::Revoke { .. }) => None,
+            Some(command) => self.leader.admit_unmeasured(command).map(Some),
+            None => Some(None),
+        };
+        if let Some(admitted) = admitted {
+            return Ok(Way::Write(Write { encoded: encoded_with_caller, admitted, client }));
+        }
+        let service = self.clone();
+        Ok(Way::Task(Box::pin(async move {
+            explained(client.as_deref(), service.carry_out(command.as_ref(), encoded_with_caller).await)
         })))
     }
 

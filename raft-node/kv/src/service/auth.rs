@@ -11,6 +11,7 @@ use raft_node_api::protocol::Response;
 use raft_node_runtime::cluster::route::Repeat;
 use tokio::time::timeout;
 
+use super::decoded::Decoded;
 use super::leader::BUSY;
 use super::leases::CONFIRMED_WITHIN;
 use super::{Done, Error, KvService};
@@ -67,6 +68,19 @@ impl KvService {
             Some(caller) if self.auth().is_used() => auth::wrap(caller, &message),
             _ => message,
         }
+    }
+
+    /// Whether this node knows that the caller of the `encoded` command has the rights for it.
+    pub(super) fn has_rights(&self, encoded: &[u8], decoded: Option<&Decoded<'_>>) -> bool {
+        if !self.auth().is_enabled() {
+            return true;
+        }
+        let (caller, wrapped) = auth::unwrap(encoded);
+        let needs = match decoded {
+            Some(Decoded::History(command)) => auth::needs_of_history(command),
+            _ => auth::needs_of_command(wrapped),
+        };
+        self.auth().rights(caller.as_ref(), &needs).is_ok()
     }
 
     /// Refuses a command before it is proposed. It comes `encoded` with its wrapper, and decoded if it is one of history. An

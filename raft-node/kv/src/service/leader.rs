@@ -104,7 +104,7 @@ impl Leader {
 
     /// A value is replaced or deleted only once, so the time for that was paid for by its put. But any number of commands
     /// can read or copy it.
-    fn admit_unmeasured(&self, command: &Command) -> Option<Admitted> {
+    pub(super) fn admit_unmeasured(&self, command: &Command) -> Option<Admitted> {
         if command.keeps_a_value() {
             return None;
         }

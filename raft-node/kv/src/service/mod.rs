@@ -25,6 +25,7 @@ mod space;
 mod summary;
 mod switch;
 mod users;
+mod writes;
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -199,7 +200,7 @@ impl KvService {
         Policy { timeout, last_answer: LAST_ANSWER, waits_out_refusals: false }
     }
 
-    /// For [`ClusterNode::start`](raft_node_cluster::node::ClusterNode::start).
+    /// For [`LaunchedNode::serve`](raft_node_runtime::LaunchedNode::serve).
     pub fn new(
         router: Arc<Router>,
         store: KvMonitor,

@@ -13,12 +13,12 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::{fmt, io};
 
+use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use raft_core::{GroupId, Term};
 use raft_node_api::StateMachine;
 use raft_node_api::protocol::{Request, Response};
 use raft_node_client::Candidates;
-use raft_node_cluster::node::{ClusterNode, FutureResponse};
 use raft_node_runtime::cluster::route::Router;
 use raft_node_runtime::cluster::status::shards::Report;
 use raft_node_runtime::cluster::trouble::FailureKind;
@@ -106,12 +106,12 @@ impl<A: Replicated> Groups<A> {
         let options = Box::new(node.options_as_at_home()?);
         let replica = Self::home_group(&settings, home).start(node).await?;
         let home = replica.node.clone();
-        let node = home.host.node().expect("a replica exists only after its node has started").clone();
+        let node = home.home_of.as_ref().ok_or(StartError::Died)?.node.clone();
         if A::USES_TIME {
             let (sender, jumps) = watch::channel(());
             home.shared.clock.jumps.get_or_init(|| jumps);
             let (router, shared) = (home.router.clone(), home.shared.clone());
-            home.host.spawn(async move { timekeeper::jumps::watch(&router, &shared.clock, sender).await });
+            node.spawn(async move { timekeeper::jumps::watch(&router, &shared.clock, sender).await });
         }
         let opening = Semaphore::new(OPENED_AT_A_TIME);
         let inner = Inner {
@@ -151,8 +151,10 @@ impl<A: Replicated> Groups<A> {
         &self.0.node
     }
 
-    pub fn host(&self) -> &Arc<ClusterNode> {
-        &self.0.home.host
+    /// The node's monitoring, if it has that.
+    #[cfg(feature = "monitoring")]
+    pub fn monitoring(&self) -> Option<&raft_node_cluster::monitoring::Monitoring> {
+        self.0.home.home_of.as_ref()?.monitoring.as_deref()
     }
 
     /// Its forwarder reaches every node.
@@ -165,15 +167,25 @@ impl<A: Replicated> Groups<A> {
         Folder::of(&self.0.dir, group).path
     }
 
-    /// See [`ClusterNode::resolve_with`].
-    pub fn resolve_with(&self, resolve: impl Fn(&str, &Request) -> Result<GroupId, Response> + Send + Sync + 'static) {
-        self.host().resolve_with(resolve);
+    /// Sets what decides about a request whose group is not open here: see [`GroupService::resolve`]. Only the first call
+    /// has an effect.
+    ///
+    /// [`GroupService::resolve`]: raft_node_runtime::server::GroupService::resolve
+    pub fn resolve_with(&self, resolve: impl Fn(&Request) -> Result<GroupId, Response> + Send + Sync + 'static) {
+        if let Some(home) = &self.0.home.shared.home {
+            home.resolver.get_or_init(|| Box::new(resolve));
+        }
     }
 
     /// Lets `answer` take the queries that other nodes send to the home group. It is called on the thread of the node's
     /// loop, so it must return at once. Only the first call has an effect.
-    pub fn answer_peers_with(&self, answer: impl Fn(&[u8]) -> Option<FutureResponse> + Send + Sync + 'static) {
-        self.0.home.shared.peer_queries.get_or_init(|| Box::new(answer));
+    pub fn answer_peers_with(
+        &self,
+        answer: impl Fn(&[u8]) -> Option<BoxFuture<'static, Response>> + Send + Sync + 'static,
+    ) {
+        if let Some(home) = &self.0.home.shared.home {
+            home.peer_queries.get_or_init(|| Box::new(answer));
+        }
     }
 
     /// Tells clients that a group which was restored from a backup has come to this `term`. By the highest such term, a
@@ -303,29 +315,26 @@ impl<A: Replicated> Groups<A> {
     }
 
     async fn launch(&self, group: GroupId, options: GroupOptions, opener: Opener<A>) -> Result<Replica<A>, GroupError> {
-        let Inner { home, settings, .. } = &*self.0;
+        let Inner { node, settings, .. } = &*self.0;
         let claim = self.claim(group).await?;
         let state = State::default();
         let shared = self.shared();
         let opening = async {
             let machine = claim.open(Machine::new(state.clone(), shared.clone()), opener).await?;
-            let serve = |router: Arc<Router>| {
-                settings.service(
-                    Arc::new(router.with_holders(self.0.candidates.clone())),
-                    shared.clone(),
-                    state.clone(),
-                )
-            };
-            home.host.open_group(group, machine, options, route::policy(settings.timeout), serve).await
+            node.create_group(group, machine, options).await
         };
-        let opened = opening.await;
+        let opened = opening.await.and_then(|raft| {
+            let router = Router::new(raft.clone(), route::policy(settings.timeout)).inspect_err(|_| raft.shutdown())?;
+            let router = Arc::new(router.with_holders(self.0.candidates.clone()));
+            node.serve(&raft, settings.service(router.clone(), shared.clone(), state.clone()));
+            Ok(router)
+        });
         // After a failure, the next claim does this.
         let _ = match &opened {
             Ok(_) => claim.with_folder(|folder| folder.end_creation(true)).await,
             Err(_) => claim.end_creation().await,
         };
-        let service = opened?;
-        Ok(Replica::new(Node::new(service.router.clone(), shared, home.host.clone()), state))
+        Ok(Replica::new(Node::new(opened?, shared, None), state))
     }
 }
 

@@ -9,8 +9,9 @@ use std::path::Path;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use raft_core::{GroupId, LogIndex, NodeId};
-use raft_node_cluster::node::ClusterNode;
+use raft_core::{LogIndex, NodeId};
+#[cfg(feature = "monitoring")]
+use raft_node_cluster::monitoring::Monitoring;
 use raft_node_remote::sessions::Pool;
 use raft_node_runtime::cluster::route::{Attempts, Repeat, Router};
 use raft_node_runtime::{Backup, BackupError, Fatal, Raft, SnapshotError};
@@ -45,18 +46,33 @@ pub(super) struct Node {
     pub(super) shared: Arc<Shared>,
     pub(super) sessions: Pool,
     pub(super) versions: Gate,
-    pub(crate) host: Arc<ClusterNode>,
-    pub(crate) metrics_address: Option<SocketAddr>,
+    /// The node, if this replica is its home group, with which it ends. `None` in the copy of a shard.
+    pub(crate) home_of: Option<OwnNode>,
+}
+
+/// What a home group holds beside its own parts.
+#[derive(Clone)]
+pub(crate) struct OwnNode {
+    pub(crate) node: raft_node_runtime::Node,
+    #[cfg(feature = "monitoring")]
+    pub(crate) monitoring: Option<Arc<Monitoring>>,
+}
+
+impl OwnNode {
+    /// Returns when the node has stopped, and its ports are free.
+    pub(crate) async fn stopped(&self) -> Result<(), Arc<Fatal>> {
+        let end = self.node.stopped().await;
+        #[cfg(feature = "monitoring")]
+        if let Some(monitoring) = &self.monitoring {
+            monitoring.close().await;
+        }
+        end
+    }
 }
 
 impl Node {
-    pub(crate) fn new(router: Arc<Router>, shared: Arc<Shared>, host: Arc<ClusterNode>) -> Self {
-        Node { router, shared, sessions: Pool::default(), versions: Gate::default(), host, metrics_address: None }
-    }
-
-    /// Whether the node ends with this replica. A shard's does not.
-    fn is_home(&self) -> bool {
-        self.router.raft.group() == GroupId::FIRST
+    pub(crate) fn new(router: Arc<Router>, shared: Arc<Shared>, home_of: Option<OwnNode>) -> Self {
+        Node { router, shared, sessions: Pool::default(), versions: Gate::default(), home_of }
     }
 }
 
@@ -312,10 +328,9 @@ impl<A: Replicated> Replica<A> {
     /// # Errors
     /// As for [`stopped`](Self::stopped).
     pub async fn shutdown(&self) -> Result<(), Arc<Fatal>> {
-        if self.node.is_home() {
-            self.node.host.shut_down().await;
-        } else {
-            self.raft().shutdown();
+        match &self.node.home_of {
+            Some(own) => own.node.shutdown_gracefully().await,
+            None => self.raft().shutdown(),
         }
         self.stopped().await
     }
@@ -325,17 +340,18 @@ impl<A: Replicated> Replica<A> {
     /// # Errors
     /// The failure that made it stop, if it was not asked to.
     pub async fn stopped(&self) -> Result<(), Arc<Fatal>> {
-        let end = self.node.router.raft.stopped().await;
-        if self.node.is_home() {
-            // So that the next node can have the port for metrics.
-            self.node.host.close().await;
+        match &self.node.home_of {
+            Some(own) => own.stopped().await,
+            None => self.raft().stopped().await,
         }
-        end
     }
 
     /// Where the node serves its metrics, if it does.
     pub fn metrics_address(&self) -> Option<SocketAddr> {
-        self.node.metrics_address
+        cfg_select! {
+            feature = "monitoring" => self.node.home_of.as_ref()?.monitoring.as_ref()?.address(),
+            _ => None,
+        }
     }
 
     /// The node below, for its status, metrics, snapshots and transfers of leadership. Bytes that are proposed there do

@@ -12,10 +12,8 @@ use std::time::Duration;
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
 use raft_core::{LogIndex, NodeId};
-use raft_net::ClientConnection;
 use raft_node_api::Consistency;
 use raft_node_api::protocol::{Request, Response};
-use raft_node_cluster::node::FutureResponse;
 use raft_node_remote::change::{Found, Page};
 use raft_node_runtime::cluster::route::{LONGEST_PAUSE, Router};
 use tokio::time::{Instant, sleep, timeout_at};
@@ -70,14 +68,11 @@ async fn ask(router: &Router, peer: NodeId, after: LogIndex, end: Instant) -> Op
     }
 }
 
-/// Answers the `request` if it is another member's query for changes.
-pub(crate) fn answer(shared: &Shared, caller: &str, request: &Request) -> Option<FutureResponse> {
-    let Request::Read { query, .. } = request else { return None };
+/// Answers another member's `query`, if it asks for changes.
+pub(crate) fn answer(shared: &Shared, query: &[u8]) -> Option<Response> {
     let after = LogIndex(u64::from_le_bytes(query.strip_prefix(&TAG)?.try_into().ok()?));
-    ClientConnection::node_named(caller)?;
-    let response = match postcard::to_vec(&shared.feed.page_after(after)) {
+    Some(match postcard::to_vec(&shared.feed.page_after(after)) {
         Ok(answer) => Response::Done(answer.into()),
         Err(error) => Response::BadRequest(format!("the changes cannot be encoded: {error}")),
-    };
-    Some(Box::pin(std::future::ready(response)))
+    })
 }

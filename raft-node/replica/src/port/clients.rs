@@ -1,9 +1,11 @@
-//! Serves the calls of [`Remote`](crate::Remote)s.
+//! Serves the requests for which the application's code runs: those of [`Remote`](crate::Remote)s and of administrators,
+//! and the commands that members forward.
 //!
 //! The native port hands over the requests that have come together. One task on the application's runtime decodes them, asks
 //! the closure, and proposes all commands in one batch. So the application's code never runs on the node's loop, and an
 //! idle replica has neither a thread nor a task for its clients. The replies go from the state machine straight to the port.
 
+mod forwarded;
 mod reads;
 mod shards;
 mod watch;
@@ -16,9 +18,11 @@ use raft_node_api::{Consistency, RequestError};
 use raft_node_remote::wire;
 use raft_node_runtime::cluster::route::Router;
 use raft_node_runtime::cluster::status::shards::{QUERY, is_query};
-use raft_node_runtime::server::{Taker, Ticket};
+use raft_node_runtime::server::{Batch, Ticket, carry_out};
 use tokio::runtime::Handle;
 
+#[cfg(feature = "fuzzing")]
+pub(crate) use self::forwarded::check;
 pub(crate) use self::reads::WAIT_FOR;
 pub(crate) use self::writes::Checked;
 #[cfg(any(test, feature = "fuzzing"))]
@@ -63,10 +67,25 @@ impl<A: Application> Clients<A> {
         Caller { name, group: self.router.raft.group() }
     }
 
-    async fn serve(self: Arc<Self>, requests: Vec<(Ticket, Request)>) {
+    /// Whether a request that was admitted is one for [`take`](Self::take).
+    pub(super) fn takes(&self, caller: &str, request: &Request) -> bool {
+        matches!(request, Request::Write { .. })
+            || is_remote(request)
+            || is_query(request)
+            || admin_call(request).is_some() && !self.caller(caller).is_member()
+    }
+
+    pub(super) fn take(self: &Arc<Self>, requests: Batch) {
+        if !requests.is_empty() {
+            self.runtime.spawn(self.clone().serve(requests));
+        }
+    }
+
+    async fn serve(self: Arc<Self>, requests: Batch) {
         let Some((first, _)) = requests.first() else { return };
         let of_group = self.rights.check_group(self.caller(first.caller()));
-        let (mut writes, mut stale, mut linearizable) = (Vec::new(), Vec::new(), Vec::new());
+        let is_member = self.caller(first.caller()).is_member();
+        let [mut writes, mut forwarded, mut stale, mut linearizable] = [const { Vec::new() }; 4];
         for (ticket, request) in requests {
             if is_remote(&request)
                 && let Err(refusal) = &of_group
@@ -76,6 +95,7 @@ impl<A: Application> Clients<A> {
             }
             match request {
                 Request::Write { command, .. } if wire::is_remote(&command) => writes.push((ticket, command)),
+                Request::Write { command, .. } if is_member => forwarded.push((ticket, command)),
                 Request::Read { query, consistency, .. } if query == QUERY => {
                     self.runtime.spawn(self.clone().report_shards(ticket, consistency));
                 }
@@ -84,6 +104,7 @@ impl<A: Application> Clients<A> {
                 request => self.administer(ticket, request),
             }
         }
+        self.submit_forwarded(forwarded);
         self.submit(writes);
         tokio::join!(self.read_stale(stale), self.read(linearizable));
     }
@@ -99,12 +120,15 @@ impl<A: Application> Clients<A> {
             return refuse(ticket, refusal);
         }
         match request {
-            Request::Write { command, .. } => self.router.raft.propose_batch(vec![ticket.propose(command)]),
             Request::Member { change, .. } if self.shared.home.is_some() => {
                 self.runtime.spawn(self.clone().change_home(ticket, change));
             }
-            request => ticket.pass_on(request),
+            request => carry_out([(ticket, request)]),
         }
+    }
+
+    fn leads(&self) -> bool {
+        *self.router.raft.leader().borrow() == Some(self.router.raft.id())
     }
 
     /// Sends the client to the leader, or to any other node. Nothing was done.
@@ -112,16 +136,6 @@ impl<A: Application> Clients<A> {
         let raft = &self.router.raft;
         let hint = raft.leader().borrow().filter(|leader| *leader != raft.id());
         ticket.fail(RequestError::NotLeader { hint });
-    }
-}
-
-impl<A: Application> Taker for Clients<A> {
-    fn takes(&self, caller: &str, request: &Request) -> bool {
-        is_remote(request) || is_query(request) || admin_call(request).is_some() && !self.caller(caller).is_member()
-    }
-
-    fn take(self: Arc<Self>, requests: Vec<(Ticket, Request)>) {
-        self.runtime.clone().spawn(self.serve(requests));
     }
 }
 

@@ -1,16 +1,14 @@
 //! What a replica adds to its node: the rules for requests, and its work in the background.
 
-use std::collections::BTreeMap;
-use std::io;
 use std::sync::Arc;
 
-use bytes::Bytes;
+use futures_util::future::BoxFuture;
+use raft_core::GroupId;
 use raft_net::ClientConnection;
 use raft_node_api::protocol::{Request, Response};
-use raft_node_cluster::node::{FutureResponse, GroupService};
 use raft_node_runtime::backups::Backups;
 use raft_node_runtime::cluster::route::Router;
-use raft_node_runtime::server::{Checker, Taker};
+use raft_node_runtime::server::{Batch, GroupService, ServiceStatus, Ticket, carry_out, without_shards};
 
 use super::admission;
 use super::clients::Clients;
@@ -19,7 +17,7 @@ use crate::peers::{peer_changes, timekeeper, verify};
 use crate::state::shared::Shared;
 
 pub(crate) struct ReplicaService<A> {
-    pub(crate) router: Arc<Router>,
+    router: Arc<Router>,
     shared: Arc<Shared>,
     clients: Arc<Clients<A>>,
     backups: Arc<Backups>,
@@ -32,42 +30,55 @@ impl<A> ReplicaService<A> {
 }
 
 impl<A: Application> GroupService for ReplicaService<A> {
-    fn admit(&self, caller: &str, request: &Request) -> Result<(), Response> {
-        admission::admit(caller, request)
+    fn serve(self: Arc<Self>, batch: Batch) {
+        let mut for_application = Batch::new();
+        carry_out(batch.into_iter().filter_map(|(ticket, request)| {
+            if let Err(refusal) = admission::admit(ticket.caller(), &request) {
+                ticket.respond(&refusal);
+            } else if self.clients.takes(ticket.caller(), &request) {
+                for_application.push((ticket, request));
+            } else {
+                return self.answer_member(ticket, request);
+            }
+            None
+        }));
+        self.clients.take(for_application);
     }
 
-    fn taker(&self) -> Option<Arc<dyn Taker>> {
-        Some(self.clients.clone())
+    fn status(&self, _: &str, _: &Request) -> Result<ServiceStatus, Response> {
+        Ok(ServiceStatus::new(self.shared.metrics(), None))
     }
 
-    fn handle(self: &Arc<Self>, caller: &str, request: &Request) -> Result<Option<FutureResponse>, Response> {
-        // Only for the node that backs up all shards. A backup would show a client the whole state.
-        if matches!(request, Request::Backup { .. }) && ClientConnection::node_named(caller).is_some() {
-            return Ok(self.backups.handle(&self.router.raft, caller, request));
+    fn resolve(&self, _: &str, request: &Request) -> Result<GroupId, Response> {
+        self.shared.home.as_ref().ok_or_else(|| without_shards(request.group()))?.resolve(request)
+    }
+
+    fn run(self: Arc<Self>) -> BoxFuture<'static, ()> {
+        Box::pin(self.work())
+    }
+}
+
+impl<A: Application> ReplicaService<A> {
+    /// Answers the requests that only other nodes make, and returns any other.
+    fn answer_member(&self, ticket: Ticket, request: Request) -> Option<(Ticket, Request)> {
+        if ClientConnection::node_named(ticket.caller()).is_none() {
+            return Some((ticket, request));
         }
-        if let Request::Read { query, .. } = request
-            && let Some(answer) = self.shared.peer_queries.get()
-            && ClientConnection::node_named(caller).is_some()
-            && let Some(response) = answer(query)
-        {
-            return Ok(Some(response));
-        }
-        Ok(peer_changes::answer(&self.shared, caller, request))
+        let later = match &request {
+            Request::Read { query, .. } if let Some(response) = peer_changes::answer(&self.shared, query) => {
+                ticket.respond(&response);
+                return None;
+            }
+            Request::Read { query, .. } => self.shared.home.as_ref().and_then(|home| home.answer_peer(query)),
+            // For the node that backs up all shards. A backup would show a client the whole state.
+            _ => self.backups.handle(&self.router.raft, ticket.caller(), &request),
+        };
+        let Some(response) = later else { return Some((ticket, request)) };
+        ticket.respond_later(response);
+        None
     }
 
-    fn rewrite(&self, command: &mut Bytes) -> Result<(), Response> {
-        self.shared.clock.restamp(command).map_err(Into::into)
-    }
-
-    fn checker(&self) -> io::Result<Option<Checker>> {
-        admission::checker::<A>().map(Some)
-    }
-
-    fn counters(&self) -> BTreeMap<String, u64> {
-        self.shared.metrics()
-    }
-
-    async fn run(self: Arc<Self>) {
+    async fn work(self: Arc<Self>) {
         let ReplicaService { router, shared, .. } = &*self;
         let keep_time = async {
             if A::USES_TIME {

@@ -3,18 +3,25 @@
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, OnceLock};
 
+use futures_util::future::BoxFuture;
+use raft_core::GroupId;
+use raft_node_api::protocol::{Request, Response};
 use raft_node_runtime::cluster::status::shards::Report;
 
 use crate::error::ReplicaError;
 
+type Resolver = Box<dyn Fn(&Request) -> Result<GroupId, Response> + Send + Sync>;
 type Reporter = Box<dyn Fn() -> Result<Report, ReplicaError> + Send + Sync>;
+type PeerQueries = Box<dyn Fn(&[u8]) -> Option<BoxFuture<'static, Response>> + Send + Sync>;
 
 pub(crate) struct Home {
     /// Of the shards' application.
     pub(crate) version: u32,
     pub(crate) required_version: RequiredVersion,
-    /// Set once the node follows its map. The home group answers clients before that.
+    /// These three are set once the node follows its map. The home group answers at the port before that.
+    pub(crate) resolver: OnceLock<Resolver>,
     pub(crate) reporter: OnceLock<Reporter>,
+    pub(crate) peer_queries: OnceLock<PeerQueries>,
 }
 
 /// The highest version that a copy on this node has required since the node's start. Clones share it.
@@ -23,7 +30,24 @@ pub(crate) struct RequiredVersion(Arc<AtomicU32>);
 
 impl Home {
     pub(crate) fn new(version: u32) -> Self {
-        Home { version, required_version: RequiredVersion::default(), reporter: OnceLock::new() }
+        Home {
+            version,
+            required_version: RequiredVersion::default(),
+            resolver: OnceLock::new(),
+            reporter: OnceLock::new(),
+            peer_queries: OnceLock::new(),
+        }
+    }
+
+    /// The copy that is to answer a request whose group is not open.
+    pub(crate) fn resolve(&self, request: &Request) -> Result<GroupId, Response> {
+        // Until its groups are open, the node must not tell clients that there are none.
+        self.resolver.get().ok_or(Response::NotLeader { hint: None })?(request)
+    }
+
+    /// Answers another node's `query`, if it is one about the shards.
+    pub(crate) fn answer_peer(&self, query: &[u8]) -> Option<BoxFuture<'static, Response>> {
+        self.peer_queries.get()?(query)
     }
 
     /// By the map that this node has applied.

@@ -1,13 +1,12 @@
 //! What the state machine tells the rest of a replica.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, OnceLock};
 
 use raft_node_api::facts::names::{
     APP_REQUIRED_VERSION, APP_REQUIRES_TIME, APP_RESTORING, APP_USES_TIME, APP_VERSION, OWN_ADDRESS, RESTORED_TERM,
 };
-use raft_node_cluster::node::FutureResponse;
 
 use super::checksums::Checksums;
 use super::clock::Clock;
@@ -16,8 +15,6 @@ use super::feed::Feed;
 use super::home::{Home, RequiredVersion};
 use super::long_work::{LongWork, Work};
 use super::readers::Readers;
-
-type PeerQueries = Box<dyn Fn(&[u8]) -> Option<FutureResponse> + Send + Sync>;
 
 pub(crate) struct Shared {
     /// Of the application.
@@ -34,8 +31,6 @@ pub(crate) struct Shared {
     pub(crate) readers: Arc<Readers>,
     /// This node's entry among its `peers`, which it tells the others.
     pub(crate) own_address: Option<String>,
-    /// In a home group: see [`Groups::answer_peers_with`](crate::groups::Groups::answer_peers_with).
-    pub(crate) peer_queries: OnceLock<PeerQueries>,
     /// The value of [`RESTORED_TERM`], or 0.
     pub(crate) restored_term: AtomicU64,
 }
@@ -53,7 +48,6 @@ impl Shared {
             work: LongWork::default(),
             readers: Readers::new().into(),
             own_address: None,
-            peer_queries: OnceLock::new(),
             restored_term: AtomicU64::new(0),
         }
     }

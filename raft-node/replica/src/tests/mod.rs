@@ -4,6 +4,7 @@ mod encoding;
 mod full;
 mod restore;
 mod stored_time;
+mod with_groups;
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -11,6 +12,9 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use crate::application::app::App;
+use crate::groups::{Groups, ReplicaSettings};
+use crate::handle::Replica;
+use crate::testing::{TestBuilder, Tested};
 
 const HOUR: Duration = Duration::from_hours(1);
 

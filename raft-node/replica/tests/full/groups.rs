@@ -1,5 +1,8 @@
 //! Replicas beside the home group of their nodes.
 
+#[path = "../../src/tests/with_groups.rs"]
+mod with_groups;
+
 use std::time::Duration;
 use std::{assert_matches, fs};
 
@@ -7,28 +10,29 @@ use futures_util::future::join_all;
 use raft_core::{GroupId, NodeId};
 use raft_node_api::protocol::{NodeStatus, Request, Response};
 use raft_node_remote::format;
-use raft_node_replica::groups::{Groups, Opener};
-use raft_node_replica::testing::TestCluster;
-use raft_node_replica::{Replica, ReplicaBuilder, ReplicaError};
+use raft_node_replica::groups::{Groups, Opener, ReplicaSettings};
+use raft_node_replica::testing::{TestBuilder, TestCluster, Tested};
+use raft_node_replica::{App, Replica, ReplicaError};
 use raft_node_runtime::GroupError;
 use testkit::apps::sees;
 use testkit::{eventually, machines, soon};
 use tokio::time::Instant;
 
+use self::with_groups::{GroupsBuilder, WithGroups};
 use crate::calculator::{Calculator, Command};
 
 const ONE: GroupId = GroupId(1 << 32);
 const TWO: GroupId = GroupId(1 << 32 | 1);
 const TIMEOUT: Duration = Duration::from_mins(1);
 
-async fn cluster(nodes: u64) -> TestCluster<Calculator> {
-    let home = |_| ReplicaBuilder::<Calculator>::for_groups().timeout(TIMEOUT).with_home(<Calculator>::default()).0;
-    TestCluster::start_with(nodes, home).await.unwrap()
+type Cluster = TestCluster<WithGroups<Calculator, Calculator>>;
+
+async fn cluster(nodes: u64) -> Cluster {
+    TestCluster::start_with(nodes, |_| GroupsBuilder::default()).await.unwrap()
 }
 
-fn groups_of(cluster: &TestCluster<Calculator>, id: u64) -> Groups<Calculator> {
-    let (_, settings) = ReplicaBuilder::<Calculator>::for_groups().timeout(TIMEOUT).with_home(<Calculator>::default());
-    Groups::new(&cluster.node(NodeId(id)).unwrap(), settings, std::sync::Arc::new(|_| Vec::new()))
+fn groups_of(cluster: &Cluster, id: u64) -> Groups<Calculator> {
+    cluster.node(NodeId(id)).unwrap().groups.clone()
 }
 
 /// Opens the `group` on these nodes, which are its founders.
@@ -52,8 +56,8 @@ async fn verify(copy: &Replica<Calculator>) {
 async fn each_group_has_its_own_state_versions_checksums_and_members() {
     let mut cluster = cluster(3).await;
     let (spare, address) = cluster.start_spare().await.unwrap();
-    cluster.leader().await.unwrap().add_learner(spare, &address).await.unwrap();
-    cluster.node(spare).unwrap().ready().await.unwrap();
+    cluster.leader().await.unwrap().home.add_learner(spare, &address).await.unwrap();
+    cluster.node(spare).unwrap().home.ready().await.unwrap();
     let nodes = [1, 2, 3, 4].map(|id| groups_of(&cluster, id));
     let first = found(&nodes[..2], ONE).await;
     // The first nodes know the address of this founder only from the home group.
@@ -69,7 +73,7 @@ async fn each_group_has_its_own_state_versions_checksums_and_members() {
         .await;
         copy.submit(Command::Add(100)).await.unwrap();
     }
-    assert_eq!(cluster.node(NodeId(2)).unwrap().read(|state| state.sum).await, Ok(0));
+    assert_eq!(cluster.node(NodeId(2)).unwrap().home.read(|state| state.sum).await, Ok(0));
     assert_eq!(second[0].read(|state| state.sum).await, Ok(300));
     sees(&second[0], |view| view.required_version == 1).await;
     assert_eq!(first[1].events().borrow().required_version, 0);
@@ -102,7 +106,7 @@ async fn a_group_that_is_closed_or_has_panicked_stops_no_other() {
     assert!(panicking.unwrap_err().to_string().contains("no state"));
 
     assert_eq!(second.submit(Command::Add(5)).await, Ok(5));
-    assert_eq!(cluster.node(NodeId(1)).unwrap().submit(Command::Add(7)).await, Ok(7));
+    assert_eq!(cluster.node(NodeId(1)).unwrap().home.submit(Command::Add(7)).await, Ok(7));
 }
 
 #[tokio::test]
@@ -192,7 +196,7 @@ async fn a_member_without_a_copy_is_served_and_a_stranger_is_not() {
 
     let elsewhere = Response::BadRequest("elsewhere".to_owned());
     let refusal = elsewhere.clone();
-    nodes[0].resolve_with(move |_, request| if request.group() == ALIAS { Ok(ONE) } else { Err(refusal.clone()) });
+    nodes[0].resolve_with(move |request| if request.group() == ALIAS { Ok(ONE) } else { Err(refusal.clone()) });
     assert_eq!(ask(1, write(TWO)).await, elsewhere);
     for group in [ONE, ALIAS] {
         assert_matches!(ask(1, write(group)).await, Response::Done(_));
@@ -224,7 +228,7 @@ async fn groups_that_hang_stop_no_other() {
         eventually("it is committed", async || copy.raft().status().await.unwrap().commit_index > before).await;
     }
     assert_eq!(found(&nodes, ONE).await[0].submit(Command::Add(5)).await, Ok(5));
-    assert_eq!(cluster.node(NodeId(1)).unwrap().submit(Command::Add(7)).await, Ok(7));
+    assert_eq!(cluster.node(NodeId(1)).unwrap().home.submit(Command::Add(7)).await, Ok(7));
     drop(closed);
     for write in waiting {
         write.await.unwrap().unwrap();

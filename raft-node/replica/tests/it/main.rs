@@ -3,4 +3,5 @@
 mod conformance;
 mod local_certificates;
 mod settings;
+mod start;
 mod wiring;

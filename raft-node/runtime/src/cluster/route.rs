@@ -249,4 +249,15 @@ fn response(outcome: Result<Bytes, RequestError>) -> Response {
 }
 
 #[cfg(test)]
-mod tests;
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_deposed_leader_has_the_time_of_the_policy_to_answer() {
+        let (leader, leaders) = watch::channel(Some(NodeId(1)));
+        leader.send_replace(Some(NodeId(2)));
+        let late = sleep(Duration::from_millis(20));
+        assert_eq!(while_it_leads(late, leaders.clone(), Duration::from_hours(1)).await, Some(()));
+        assert_eq!(while_it_leads(std::future::pending::<()>(), leaders, Duration::ZERO).await, None);
+    }
+}

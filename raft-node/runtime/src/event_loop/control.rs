@@ -21,6 +21,20 @@ pub(crate) enum Asked {
     Node(Control),
 }
 
+/// The way to the node's loop, for requests that concern no single run of a group.
+#[derive(Clone, Debug)]
+pub(crate) struct NodeQueue(pub(crate) UnboundedSender<Asked>);
+
+impl NodeQueue {
+    pub(crate) async fn ask<R>(&self, question: impl FnOnce(oneshot::Sender<R>) -> Control) -> Result<R, GroupError> {
+        let (sender, answer) = oneshot::channel();
+        if let Err(SendError(asked)) = self.0.send(Asked::Node(question(sender))) {
+            asked.refuse();
+        }
+        answer.await.map_err(|_| GroupError::ShuttingDown)
+    }
+}
+
 impl Asked {
     /// Refuses a request because the node has stopped.
     pub(crate) fn refuse(self) {

@@ -21,7 +21,6 @@ pub struct Builder<M> {
     pub(super) node: NodeSettings,
     pub(super) machine: M,
     clients: Option<ClientService>,
-    forwarding: bool,
 }
 
 impl Raft {
@@ -34,7 +33,7 @@ impl Raft {
 impl<M: StateMachine> Builder<M> {
     /// Like [`Raft::builder`], but begins with these settings.
     pub fn new(node: NodeSettings, machine: M) -> Self {
-        Builder { node, machine, clients: None, forwarding: false }
+        Builder { node, machine, clients: None }
     }
 
     node_setters!(runtime);
@@ -62,13 +61,6 @@ impl<M: StateMachine> Builder<M> {
         self
     }
 
-    /// Lets other nodes connect to the [service](Self::serve_clients), with their own certificates. For `Replica` and the program.
-    #[doc(hidden)]
-    pub fn accept_forwarding(mut self) -> Self {
-        self.forwarding = true;
-        self
-    }
-
     /// Starts the node on a thread of its own, with a log on the disk and QUIC. Returns when it is listening.
     ///
     /// The first start of the only founder takes 5 s. If the node has lost its disk, its former members call it in that
@@ -77,18 +69,9 @@ impl<M: StateMachine> Builder<M> {
     ///
     /// # Errors
     /// Nothing is left running. The message says what to mend.
-    pub async fn start(self) -> Result<Raft, StartError> {
-        self.start_node().await.map(home_of)
-    }
-
-    /// Like [`start`](Self::start), but returns the node, of which this group is the [home group](Node::home).
-    ///
-    /// # Errors
-    /// As for `start`.
-    #[doc(hidden)]
-    pub async fn start_node(mut self) -> Result<Node, StartError> {
+    pub async fn start(mut self) -> Result<Raft, StartError> {
         self.node.name_initial_members();
-        self.node.start(Some(home::opener(self.machine)), self.clients, self.forwarding).await
+        self.node.start(Some(home::opener(self.machine)), self.clients).await.map(home_of)
     }
 
     /// Starts the node with another storage and another transport, which delivers to `network`.
@@ -118,7 +101,7 @@ impl<M: StateMachine> Builder<M> {
         self.node.name_initial_members();
         let home = Some(home::opener(self.machine));
         let (prepared, begin) = self.node.with_parts(home, self.clients.as_ref(), storage, transport, network)?;
-        launch::launch(prepared, begin, None).await.map(home_of)
+        launch::launch(prepared, begin, None).await.map(|(node, _)| home_of(node))
     }
 
     /// As [`start_with`](Self::start_with), but the node runs as a task of the calling runtime, not on its own thread

@@ -194,12 +194,12 @@ fn members_on_disk(storage: &mut Store) -> Result<(BTreeMap<GroupId, Vec<NodeId>
     Ok((all, is_blank))
 }
 
-/// Starts a node on a thread of its own.
+/// Starts a node on a thread of its own. Without a `service`, also returns the connections that arrive at its port.
 pub(crate) async fn launch<S: Storage, T: Transport + Send + 'static>(
     (site, open): Prepared<S, T>,
     begin: Begin<T>,
     service: Option<ClientService>,
-) -> Result<Node, StartError> {
+) -> Result<(Node, Option<mpsc::Receiver<ClientConnection>>), StartError> {
     let (ready, started) = oneshot::channel();
     let (claim, claimed) = oneshot::channel::<()>();
     std::thread::Builder::new().name(format!("raft-node-{}", site.id)).spawn(move || {
@@ -209,13 +209,15 @@ pub(crate) async fn launch<S: Storage, T: Transport + Send + 'static>(
         };
         let local = async {
             match open().and_then(|parts| wire(site, parts, begin)) {
-                Ok((wired, handle, clients)) => {
-                    if let (Some(service), Some(clients)) = (service, clients) {
+                Ok((wired, handle, mut clients)) => {
+                    if let Some(service) = service
+                        && let Some(clients) = clients.take()
+                    {
                         tokio::spawn(service(handle.clone(), clients));
                     }
                     // The caller may be gone, even after the handle was sent. Without a handle nobody could stop the
                     // node, so it does not run.
-                    if ready.send(Ok(handle)).is_ok() && claimed.await.is_ok() {
+                    if ready.send(Ok((handle, clients))).is_ok() && claimed.await.is_ok() {
                         // Keeps the channel open: also after a panic, the end must not be seen before the socket is
                         // closed.
                         let untold = wired.stopped.clone();
@@ -240,10 +242,10 @@ pub(crate) async fn launch<S: Storage, T: Transport + Send + 'static>(
             }
         }
     })?;
-    let handle = started.await.unwrap_or(Err(StartError::Died))?;
+    let launched = started.await.unwrap_or(Err(StartError::Died))?;
     // An error means that the node has ended already, which the handle reports.
     let _ = claim.send(());
-    Ok(handle)
+    Ok(launched)
 }
 
 /// Starts a node as a task of this runtime.

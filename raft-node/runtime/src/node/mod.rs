@@ -3,6 +3,7 @@
 pub(crate) mod backup;
 pub(crate) mod builder;
 mod compare;
+mod free_space;
 mod home;
 pub(crate) mod launch;
 pub(crate) mod node_builder;
@@ -10,6 +11,7 @@ pub(crate) mod recover;
 mod refound;
 pub(crate) mod restore;
 mod scrub;
+pub(crate) mod serving;
 mod setters;
 pub(crate) mod settings;
 pub(crate) mod shortfall;

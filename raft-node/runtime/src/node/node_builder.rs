@@ -104,7 +104,7 @@ impl NodeBuilder {
     /// # Errors
     /// Nothing is left running. The message says what to mend.
     pub async fn start(self) -> Result<Node, StartError> {
-        self.node.start(self.home, self.clients, false).await
+        self.node.start(self.home, self.clients).await
     }
 
     /// Starts the node with a storage and a transport of the caller. The transport delivers to `network`.
@@ -127,7 +127,7 @@ impl NodeBuilder {
         network: mpsc::Receiver<Inbound>,
     ) -> Result<Node, StartError> {
         let (prepared, begin) = self.node.with_parts(self.home, self.clients.as_ref(), storage, transport, network)?;
-        launch::launch(prepared, begin, None).await
+        launch::launch(prepared, begin, None).await.map(|(node, _)| node)
     }
 
     /// Like [`start_with`](Self::start_with), but runs the node as a task of the calling runtime.

@@ -439,7 +439,7 @@ pub(crate) mod tests {
     }
 
     fn open(dir: &Path, engine: Engine) -> Store {
-        let owner = Identity { cluster: "test".into(), node: NodeId(3) };
+        let owner = raft_storage::Identity { cluster: "test".into(), node: NodeId(3) };
         Store::open(dir.join("log"), &owner, &options(engine)).unwrap()
     }
 

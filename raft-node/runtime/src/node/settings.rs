@@ -14,7 +14,7 @@ use tokio::sync::watch;
 use crate::base::advice::Advice;
 use crate::base::error::StartError;
 use crate::node_handle::group_options::GroupOptions;
-use crate::server::ServiceLimits;
+use crate::port::limits::ServiceLimits;
 
 /// Default of [`NodeSettings::max_cached_bytes`]: as much as two groups may have.
 const MAX_CACHED_BYTES: usize = 64 << 20;

@@ -8,6 +8,7 @@ use raft_net::{Inbound, Transport};
 use raft_storage::Storage;
 use raft_storage::background::disk_bytes;
 use tokio::sync::{Semaphore, mpsc};
+use tokio_util::task::TaskTracker;
 
 use super::home::{Home, OpenMachine};
 use super::launch::{self, Begin, CLIENT_QUEUE, ClientService, Prepared};
@@ -15,6 +16,7 @@ use super::scrub;
 use super::settings::NodeSettings;
 use crate::base::error::StartError;
 use crate::base::files::layout;
+use crate::event_loop::control::NodeQueue;
 use crate::event_loop::log_budget;
 use crate::event_loop::wiring::Ends;
 use crate::node_handle::Node;
@@ -30,21 +32,14 @@ impl NodeSettings {
         mut self,
         home: Option<OpenMachine>,
         mut clients: Option<ClientService>,
-        forwarding: bool,
     ) -> Result<Node, StartError> {
         let joins = home.is_some().then(|| self.home.joins());
-        if home.is_some() && !forwarding {
+        if home.is_some() {
             clients = Some(telling_status(self.identity()?.cluster.clone(), clients));
         }
         let begin = self.begin(home)?;
-        let node = launch::launch(self.quic(joins, forwarding)?, begin, clients).await?;
-        if let Some(home) = node.home() {
-            let unclaimed = Unclaimed(Some(&node));
-            // Fails if the node has ended, which the handle reports.
-            let _ = home.standing().wait_for(|standing| !standing.is_listening).await;
-            unclaimed.claim();
-        }
-        Ok(node)
+        let (node, _) = launch::launch(self.quic(joins, false)?, begin, clients).await?;
+        Ok(Unclaimed::new(node).claim().await)
     }
 
     /// Prepares a node with a storage and a transport of the user's, which cannot serve `clients`.
@@ -64,7 +59,7 @@ impl NodeSettings {
     }
 
     /// Also raises the network's limits to what the home group needs, and other groups with default settings.
-    fn begin<T: Transport>(&mut self, home: Option<OpenMachine>) -> Result<Begin<T>, StartError> {
+    pub(super) fn begin<T: Transport>(&mut self, home: Option<OpenMachine>) -> Result<Begin<T>, StartError> {
         let id = self.identity()?.node;
         if home.is_none() && self.scrub_rate > 0 {
             return Err(StartError::Setting("`scrub` needs a `home_group`".to_owned()));
@@ -86,9 +81,22 @@ impl NodeSettings {
             }
             let home = home.map(|home| home.open(host, &ends)).transpose()?;
             let Ends { requests, address, metrics, stopped, runtime, configured, .. } = ends;
-            let opening = Arc::new(Semaphore::new(OPENED_AT_A_TIME));
-            let incarnation = host.incarnation();
-            Ok(Node { id, incarnation, home, requests, address, metrics, stopped, runtime, configured, opening })
+            Ok(Node {
+                id,
+                incarnation: host.incarnation(),
+                home,
+                queue: NodeQueue(requests),
+                address,
+                metrics,
+                stopped,
+                runtime,
+                configured,
+                opening: Arc::new(Semaphore::new(OPENED_AT_A_TIME)),
+                groups: Arc::default(),
+                tasks: TaskTracker::new(),
+                repair: None,
+                kept_free: Arc::default(),
+            })
         }))
     }
 
@@ -116,19 +124,33 @@ fn telling_status(cluster: String, service: Option<ClientService>) -> ClientServ
     })
 }
 
-/// Stops a node if the caller gives up its start, and so never gets the handle.
-struct Unclaimed<'a>(Option<&'a Node>);
+/// A node whose start has not returned. It is stopped if the caller gives up, and so never gets the handle.
+#[derive(Debug)]
+pub(super) struct Unclaimed {
+    pub(super) node: Node,
+    is_claimed: bool,
+}
 
-impl Unclaimed<'_> {
-    fn claim(mut self) {
-        self.0 = None;
+impl Unclaimed {
+    pub(super) fn new(node: Node) -> Self {
+        Unclaimed { node, is_claimed: false }
+    }
+
+    /// Waits until a one-node cluster has listened for former members.
+    pub(super) async fn claim(mut self) -> Node {
+        if let Some(home) = self.node.home() {
+            // Fails if the node has ended, which the handle reports.
+            let _ = home.standing().wait_for(|standing| !standing.is_listening).await;
+        }
+        self.is_claimed = true;
+        self.node.clone()
     }
 }
 
-impl Drop for Unclaimed<'_> {
+impl Drop for Unclaimed {
     fn drop(&mut self) {
-        if let Some(node) = self.0 {
-            node.shutdown();
+        if !self.is_claimed {
+            self.node.shutdown();
         }
     }
 }

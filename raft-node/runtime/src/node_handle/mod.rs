@@ -5,21 +5,24 @@ pub(crate) mod group_options;
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
 
 use raft_core::{GroupId, NodeId};
 use raft_node_api::StateMachine;
 use tokio::runtime::Handle;
-use tokio::sync::mpsc::{self, UnboundedSender};
-use tokio::sync::{Semaphore, oneshot, watch};
+use tokio::sync::{Semaphore, watch};
+use tokio_util::task::TaskTracker;
 
 use self::group_options::GroupOptions;
 use crate::base::error::{Fatal, GroupError, StartError};
 use crate::base::metrics::Metrics;
 use crate::base::requests::request::{Stopped, wait_for_end};
-use crate::event_loop::control::{Asked, Control, GroupStatus};
+use crate::event_loop::control::{Asked, Control, GroupStatus, NodeQueue};
 use crate::event_loop::open::{self, Plan, Tools};
 use crate::handle::Raft;
 use crate::peers::member;
+use crate::port::groups::GroupTable;
+use crate::repair::Repair;
 use crate::workers::chores::Deletion;
 
 /// A running node to which groups can be added. Clones share it; it runs until [`shutdown`](Self::shutdown) is called or something fatal happens,
@@ -101,7 +104,7 @@ pub struct Node {
     /// Random number of the data directory.
     pub(crate) incarnation: u128,
     pub(crate) home: Option<Raft>,
-    pub(crate) requests: UnboundedSender<Asked>,
+    pub(crate) queue: NodeQueue,
     pub(crate) address: Option<SocketAddr>,
     pub(crate) metrics: Metrics,
     pub(crate) stopped: watch::Receiver<Stopped>,
@@ -110,6 +113,14 @@ pub struct Node {
     /// Limits how many groups are opened at a time: each occupies one of the runtime's blocking threads, which other
     /// tasks need, too.
     pub(crate) opening: Arc<Semaphore>,
+    /// The groups that its port serves.
+    pub(crate) groups: Arc<GroupTable>,
+    /// Those from [`spawn`](Self::spawn).
+    pub(crate) tasks: TaskTracker,
+    /// Only a node from [`launch`](Self::launch) has one.
+    pub(crate) repair: Option<Repair>,
+    /// See [`keep_free`](Self::keep_free).
+    pub(crate) kept_free: Arc<AtomicU64>,
 }
 
 impl Node {
@@ -168,7 +179,7 @@ impl Node {
     async fn open<M: StateMachine>(&self, group: GroupId, machine: M, plan: Plan) -> Result<Raft, GroupError> {
         // The semaphore is never closed.
         let _place = self.opening.acquire().await;
-        let (tools, reservation) = self.ask(|reserved| Control::Reserve { group, reserved }).await??;
+        let (tools, reservation) = self.queue.ask(|reserved| Control::Reserve { group, reserved }).await??;
         // This blocks: the state machine may have to be restored from a snapshot.
         let opening = self.runtime.spawn_blocking(move || open::open(&tools, reservation, machine, plan));
         let opened = match opening.await {
@@ -179,7 +190,7 @@ impl Node {
             Err(_) => return Err(GroupError::ShuttingDown),
         };
         let raft = opened.group.raft.clone();
-        self.ask(|installed| Control::Install { opened: Box::new(opened), installed }).await??;
+        self.queue.ask(|installed| Control::Install { opened: Box::new(opened), installed }).await??;
         Ok(raft)
     }
 
@@ -188,12 +199,7 @@ impl Node {
     /// # Errors
     /// [`GroupError::Unknown`] or [`GroupError::ShuttingDown`].
     pub async fn group(&self, group: GroupId) -> Result<Raft, GroupError> {
-        self.ask(|found| Control::Find { group, found }).await?.ok_or(GroupError::Unknown { group })
-    }
-
-    /// Whether a group is open, is being opened, or is on the disk. A node that has stopped may have any group.
-    pub(crate) async fn has_group(&self, group: GroupId) -> bool {
-        self.ask(|answer| Control::Has { group, answer }).await.unwrap_or(true)
+        self.queue.ask(|found| Control::Find { group, found }).await?.ok_or(GroupError::Unknown { group })
     }
 
     /// The groups that are open, in the order of their ids.
@@ -201,7 +207,7 @@ impl Node {
     /// # Errors
     /// Only [`GroupError::ShuttingDown`].
     pub async fn groups(&self) -> Result<Vec<GroupStatus>, GroupError> {
-        self.ask(Control::List).await
+        self.queue.ask(Control::List).await
     }
 
     /// The groups on the disk, open or not. After a restart, these have to be opened again.
@@ -209,7 +215,7 @@ impl Node {
     /// # Errors
     /// Only [`GroupError::ShuttingDown`].
     pub async fn stored_groups(&self) -> Result<Vec<GroupId>, GroupError> {
-        self.ask(Control::Stored).await
+        self.queue.ask(Control::Stored).await
     }
 
     /// Bytes of memory that the newest entries of all groups take now; approximate. See
@@ -218,7 +224,7 @@ impl Node {
     /// # Errors
     /// Only [`GroupError::ShuttingDown`].
     pub async fn cached_bytes(&self) -> Result<usize, GroupError> {
-        self.ask(Control::CachedBytes).await
+        self.queue.ask(Control::CachedBytes).await
     }
 
     /// Stops a group on this node, and waits until it has ended and its state machine has been dropped.
@@ -293,7 +299,7 @@ impl Node {
         let working = self.runtime.spawn(async move {
             let mut reserved = Vec::new();
             for group in groups {
-                reserved.push(node.ask(|reserved| Control::Reserve { group, reserved }).await??);
+                reserved.push(node.queue.ask(|reserved| Control::Reserve { group, reserved }).await??);
             }
             // All reservations come with the same tools.
             let work = move || reserved.first().map_or(Err(GroupError::ShuttingDown), |(tools, _)| work(tools));
@@ -310,22 +316,37 @@ impl Node {
     /// Asks the node to stop, with all its groups. It first hands over the groups that it leads.
     pub fn shutdown(&self) {
         // An error means that the loop has ended already.
-        let _ = self.requests.send(Asked::Node(Control::Shutdown));
+        let _ = self.queue.0.send(Asked::Node(Control::Shutdown));
     }
 
-    /// Waits until the node has stopped and its threads are gone.
+    /// Waits until the node has stopped and its threads and [tasks](Self::spawn) are gone.
     ///
     /// # Errors
     /// What made it stop, if nobody asked for it.
     pub async fn stopped(&self) -> Result<(), Arc<Fatal>> {
-        wait_for_end(self.stopped.clone()).await
+        let end = wait_for_end(self.stopped.clone()).await;
+        self.tasks.close();
+        self.tasks.wait().await;
+        self.groups.clear();
+        end
     }
 
-    async fn ask<R>(&self, question: impl FnOnce(oneshot::Sender<R>) -> Control) -> Result<R, GroupError> {
-        let (sender, answer) = oneshot::channel();
-        if let Err(mpsc::error::SendError(asked)) = self.requests.send(Asked::Node(question(sender))) {
-            asked.refuse();
-        }
-        answer.await.map_err(|_| GroupError::ShuttingDown)
+    /// Runs a task on the calling Tokio runtime, and cancels it when the node has stopped.
+    pub fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
+        self.spawn_until(wait_for_end(self.stopped.clone()), task);
+    }
+
+    pub(crate) fn spawn_until(
+        &self,
+        end: impl Future + Send + 'static,
+        task: impl Future<Output = ()> + Send + 'static,
+    ) {
+        self.tasks.spawn(async move {
+            tokio::select! {
+                biased;
+                _ = end => {}
+                () = task => {}
+            }
+        });
     }
 }

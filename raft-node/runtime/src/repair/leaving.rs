@@ -14,7 +14,7 @@ use super::groups::{self, Departure};
 use super::peers::Peers;
 use super::plan::{self, Leave, Obstacle};
 use super::record::Phase;
-use super::shared::{PAUSE, Repair, now};
+use super::shared::{PAUSE, Repair, Repairs, now};
 use super::{files, place};
 
 /// How long a node waits for a healthy majority. Then it ends, so that a person hears of it.
@@ -34,7 +34,7 @@ impl Repair {
     /// # Errors
     /// Why a person is needed. The node's files are as they were.
     pub async fn prepare(&self, dialler: &Dialler, cause: &Cause) -> Result<(), String> {
-        if !self.0.is_on {
+        if self.0.repairs == Repairs::Never {
             return Err("repair is turned off".to_owned());
         }
         files::check(&self.0.dir, cause)?;

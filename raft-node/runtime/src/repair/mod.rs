@@ -32,4 +32,4 @@ pub mod fuzzing;
 pub use cause::Cause;
 pub use files::folders as set_aside_folders;
 pub use groups::Departure;
-pub use shared::Repair;
+pub use shared::{Repair, Repairs};

@@ -1,13 +1,11 @@
 //! What a running node does for repairs: it keeps its record, admits a node that comes back, and comes back itself.
 
-use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
-use raft_core::{LogIndex, Status, Term};
-use raft_net::ClientConnection;
-use raft_node_api::protocol::{Request, Response};
+use raft_core::{LogIndex, NodeId, Status, Term};
+use raft_node_api::protocol::{MemberChange, Response};
 use raft_node_client::Dialler;
 use tokio::time::{Instant, sleep};
 
@@ -15,62 +13,47 @@ use super::cause::Cause;
 use super::peers::Peers;
 use super::plan::{self, Obstacle};
 use super::record::{Former, Phase, Record};
-use super::shared::{PAUSE, Repair, now};
+use super::shared::{PAUSE, Repair, Repairs, now};
 use super::{files, place};
 use crate::handle::Raft;
-use crate::server::Admission;
 
 /// Time between two measurements of the files that are set aside, and between two attempts to write the record.
 const LOOK_AGAIN_AFTER: Duration = Duration::from_secs(5);
 
 impl Repair {
-    /// Puts the rules for nodes that are being repaired before `others`. A node that is no member gets the status, and
-    /// nothing else unless its place is kept.
-    pub fn admission(&self, raft: &Raft, others: Admission) -> Admission {
-        let (this, leader, members) = (self.0.clone(), raft.leader(), raft.addresses());
-        Arc::new(move |name, request| {
-            let Some(node) = ClientConnection::node_named(name) else { return others(name, request) };
-            let (is_member, leads) = (members.borrow().contains_key(&node), *leader.borrow() == Some(this.id));
-            match request {
-                Request::Status { .. } => Ok(()),
-                Request::Member { change, .. } if is_member => {
-                    let Some(asked) = place::asked_for(node, change, now()).filter(|_| this.is_on) else {
-                        return Ok(());
-                    };
-                    let mut record = this.record.lock();
-                    Err(match place::grant(record.place, asked, leads, now()) {
-                        Ok(place) if this.tried.lock().place == Some(*record.place.insert(place)) => {
-                            Response::Done(Bytes::new())
-                        }
-                        Ok(_) => {
-                            this.place_given.notify_one();
-                            Response::Busy { retry_after: PAUSE }
-                        }
-                        Err(other) => Response::Refused { later: true, why: format!("node {other} is being repaired") },
-                    })
-                }
-                Request::Member { change, .. } if place::allows(this.record.lock().place, node, change, now()) => {
-                    Ok(())
-                }
-                // `raft-node backup` has the node's own certificate, and the node may have been removed.
-                Request::Backup { .. } if node == this.id => others(name, request),
-                _ if is_member => others(name, request),
-                // Only the leader's refusal is final: another node may be behind.
-                _ if leads => Err(Response::BadRequest(format!("node {node} is no member"))),
-                _ => Err(Response::NotLeader { hint: None }),
+    /// The verdict on a `change` of the home group that `node` asks for, if that change is a step of its repair. With
+    /// `Ok` the change is to be made. An error is the response, also to a request that only keeps the node's place.
+    pub(crate) fn judge_change(
+        &self,
+        node: NodeId,
+        is_member: bool,
+        leads: bool,
+        change: &MemberChange,
+    ) -> Option<Result<(), Response>> {
+        let this = &self.0;
+        if !is_member {
+            return place::allows(this.record.lock().place, node, change, now()).then_some(Ok(()));
+        }
+        let asked = place::asked_for(node, change, now()).filter(|_| this.repairs != Repairs::Never)?;
+        let mut record = this.record.lock();
+        Some(Err(match place::grant(record.place, asked, leads, now()) {
+            Ok(place) if this.tried.lock().place == Some(*record.place.insert(place)) => Response::Done(Bytes::new()),
+            Ok(_) => {
+                this.place_given.notify_one();
+                Response::Busy { retry_after: PAUSE }
             }
-        })
+            Err(other) => Response::Refused { later: true, why: format!("node {other} is being repaired") },
+        }))
     }
 
-    /// Runs until the node has stopped. If the caller `restarts` the node [on request](Self::restart_wanted), one whose
-    /// disk was reverted or emptied begins anew, too.
-    pub async fn run(self, raft: Raft, restarts: bool) {
+    /// Runs until the node has stopped.
+    pub(crate) async fn run(self, raft: Raft) {
         let Some(dialler) = raft.dialler() else { return };
         let first = self.record();
         let own = async {
             if let Phase::Joining(Some(former)) = &first.phase {
                 self.come_back(&raft, &dialler, former).await;
-            } else if restarts && self.0.is_on && self.watch(&raft, &dialler, &first).await.is_some() {
+            } else if self.0.repairs == Repairs::WithRestarts && self.watch(&raft, &dialler, &first).await.is_some() {
                 self.0.restart.notify_one();
             }
             std::future::pending::<()>().await;
@@ -89,7 +72,7 @@ impl Repair {
 
     /// Brings the record up to date before an orderly stop. Otherwise it may miss the last change of the members, and
     /// forbid a repair because there were too few.
-    pub async fn before_stop(&self, raft: &Raft) {
+    pub(crate) async fn before_stop(&self, raft: &Raft) {
         let Ok(status) = raft.status().await else { return };
         follow(&mut self.0.record.lock(), &status, raft);
         if let Err(error) = self.update(|_| {}).await {

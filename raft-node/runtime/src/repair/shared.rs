@@ -18,6 +18,16 @@ use crate::base::files::layout::Layout;
 /// Time between two attempts, and between two looks at the running node.
 pub(super) const PAUSE: Duration = Duration::from_millis(200);
 
+/// When a node repairs itself. In any case it keeps the record that a repair needs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Repairs {
+    Never,
+    /// When its user calls [`Repair::prepare`].
+    AfterDamage,
+    /// Also when its disk was reverted or emptied. Its user then restarts it, at [`Repair::restart_wanted`].
+    WithRestarts,
+}
+
 /// The repairs of one node, for one start. Clones share them.
 #[derive(Clone, Debug)]
 pub struct Repair(pub(super) Arc<Shared>);
@@ -26,7 +36,7 @@ pub struct Repair(pub(super) Arc<Shared>);
 pub(super) struct Shared {
     pub(super) dir: PathBuf,
     pub(super) id: NodeId,
-    pub(super) is_on: bool,
+    pub(super) repairs: Repairs,
     pub(super) record: Mutex<Record>,
     /// What the file says. Locked while that is written.
     stored: Mutex<Record>,
@@ -39,12 +49,11 @@ pub(super) struct Shared {
 }
 
 impl Repair {
-    /// To be called before anything in `dir` is opened. Sets the files aside if that is due, even if repair is not `on`
-    /// any more.
+    /// To be called before anything in `dir` is opened. Sets the files aside if that is due, whatever `repairs` says.
     ///
     /// # Errors
     /// The files cannot be moved.
-    pub fn open(dir: &Path, layout: Layout, cluster: &str, id: NodeId, on: bool) -> Result<Self, StartError> {
+    pub fn open(dir: &Path, layout: Layout, cluster: &str, id: NodeId, repairs: Repairs) -> Result<Self, StartError> {
         let mut record = Record::read(dir, cluster, id);
         if matches!(record.phase, Phase::Moving(..)) {
             record = begin_anew(dir, layout, cluster, id).map_err(|error| {
@@ -54,7 +63,7 @@ impl Repair {
         Ok(Repair(Arc::new(Shared {
             dir: dir.to_owned(),
             id,
-            is_on: on,
+            repairs,
             stored: Mutex::new(record.clone()),
             tried: Mutex::new(record.clone()),
             record: Mutex::new(record),
@@ -161,6 +170,9 @@ mod tests {
         let phase = Phase::Moving("set-aside-1".into(), None);
         Record { phase, ..Record::read(dir, "c", id) }.write(dir).unwrap();
         Repair::forget(dir, "c", id).unwrap();
-        assert!(!Repair::open(dir, Layout::default(), "c", id, true).unwrap().joins() && dir.join("log").exists());
+        assert!(
+            !Repair::open(dir, Layout::default(), "c", id, Repairs::AfterDamage).unwrap().joins()
+                && dir.join("log").exists()
+        );
     }
 }

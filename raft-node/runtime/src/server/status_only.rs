@@ -7,8 +7,9 @@ use raft_net::{ClientConnection, CloseCode};
 use raft_node_api::protocol::{Request, Response};
 use tokio::sync::mpsc;
 
-use super::service::{Service, ServiceLimits};
+use super::service::Service;
 use crate::node_handle::Node;
+use crate::port::limits::ServiceLimits;
 
 /// Serves those of the `connections` that are from nodes, and passes the others on to `clients`.
 pub(crate) async fn run(

@@ -19,7 +19,7 @@ use self::html::Frame;
 pub(super) use self::recent::RECORD_EVERY;
 use self::recent::{Recent, Sample};
 use self::survey::Surveyor;
-use super::findings::Node;
+use super::findings::MonitoredNode;
 use super::shards::Overview;
 
 /// The page's HTTP headers. The policy lets a browser load nothing and run nothing. The connection is closed, so that
@@ -38,7 +38,7 @@ pub(super) struct Page {
 }
 
 impl Page {
-    pub(super) fn new(node: &Node) -> Self {
+    pub(super) fn new(node: &MonitoredNode) -> Self {
         Page { cluster: node.cluster.clone(), id: node.id, surveyor: Surveyor::default(), recent: Mutex::default() }
     }
 

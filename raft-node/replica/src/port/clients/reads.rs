@@ -87,7 +87,7 @@ impl<A: Application> Clients<A> {
 
 fn respond(ticket: Ticket, answer: Result<Vec<u8>, ReplicaError>) {
     match answer {
-        Ok(answer) => ticket.respond(&Response::Done(answer.into())),
+        Ok(answer) => ticket.answer(&answer),
         Err(refusal) => refuse(ticket, refusal),
     }
 }

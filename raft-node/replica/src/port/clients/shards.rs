@@ -10,10 +10,10 @@ use std::time::Duration;
 use raft_core::{Membership, NodeId};
 use raft_node_api::Consistency;
 use raft_node_api::joining::removal;
-use raft_node_api::protocol::{MemberChange, Request, Response};
+use raft_node_api::protocol::{MemberChange, Request};
 use raft_node_runtime::cluster::route::Repeat;
 use raft_node_runtime::cluster::status::shards::{HasCopy, Report};
-use raft_node_runtime::server::Ticket;
+use raft_node_runtime::server::{Ticket, carry_out};
 use tokio::time::Instant;
 
 use super::{Clients, refuse};
@@ -54,7 +54,7 @@ impl<A: Application> Clients<A> {
         let encode =
             |report| postcard::to_vec(&report).map_err(|error| ReplicaError::Refused(format!("no report: {error}")));
         match self.report(consistency).await.and_then(encode) {
-            Ok(answer) => ticket.respond(&Response::Done(answer.into())),
+            Ok(answer) => ticket.answer(&answer),
             Err(refusal) => refuse(ticket, refusal),
         }
     }
@@ -62,12 +62,12 @@ impl<A: Application> Clients<A> {
     /// Makes a change in the home group that the client has the right to, unless a shard would lose a copy by it.
     pub(super) async fn change_home(self: Arc<Self>, ticket: Ticket, change: Box<MemberChange>) {
         let raft = &self.router.raft;
-        if *raft.leader().borrow() != Some(raft.id()) {
+        if !self.leads() {
             return self.redirect(ticket);
         }
         let _turn = ticket.turn().await;
         match self.check_change(&change).await {
-            Ok(()) => ticket.pass_on(Request::Member { group: raft.group(), change }),
+            Ok(()) => carry_out([(ticket, Request::Member { group: raft.group(), change })]),
             Err(refusal) => refuse(ticket, refusal),
         }
     }

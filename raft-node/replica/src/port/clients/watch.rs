@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use raft_core::LogIndex;
-use raft_node_api::protocol::Response;
 use raft_node_remote::change::{Found, Poll};
 use raft_node_remote::wire;
 use raft_node_runtime::server::Ticket;
@@ -78,7 +77,7 @@ impl<A: Application> Clients<A> {
 
 fn respond(ticket: Ticket, found: &Found) {
     match postcard::to_vec(found) {
-        Ok(answer) => ticket.respond(&Response::Done(answer.into())),
+        Ok(answer) => ticket.answer(&answer),
         Err(error) => refuse(ticket, ReplicaError::Refused(format!("the changes cannot be encoded: {error}"))),
     }
 }

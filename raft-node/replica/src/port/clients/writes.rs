@@ -103,10 +103,6 @@ impl<A: Application> Clients<A> {
         }
     }
 
-    fn leads(&self) -> bool {
-        *self.router.raft.leader().borrow() == Some(self.router.raft.id())
-    }
-
     fn is_required(&self, version: u32) -> bool {
         version == 0 || version <= self.shared.events.required_version()
     }

@@ -5,13 +5,13 @@ use std::time::{Duration, SystemTime};
 
 use futures_util::future::join_all;
 use raft_core::{GroupId, NodeId};
-use testkit::{TIMEOUT, eventually};
+use testkit::eventually;
 
-use crate::builder::ReplicaBuilder;
 use crate::error::ReplicaError;
-use crate::groups::{Groups, Opener};
+use crate::groups::Opener;
 use crate::handle::Replica;
 use crate::testing::TestCluster;
+use crate::tests::with_groups::GroupsBuilder;
 use crate::tests::{Alarms, Command, HOUR};
 
 #[tokio::test]
@@ -35,15 +35,16 @@ async fn wait_until_rung(copy: &Replica<Alarms>, ids: &[u64]) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_group_with_a_deadline_sleeps_without_hearing_clocks_and_wakes_in_time() {
-    let parts = || ReplicaBuilder::<Alarms>::for_groups().timeout(TIMEOUT).with_home(Alarms::<false>::default());
-    let mut cluster = TestCluster::start_with(3, move |_| parts().0).await.unwrap();
+    let mut cluster = TestCluster::start_with(3, |_| GroupsBuilder::<Alarms<false>, Alarms>::default()).await.unwrap();
     let ids = [1, 2, 3].map(NodeId);
-    let nodes = ids.map(|id| Groups::new(&cluster.node(id).unwrap(), parts().1, std::sync::Arc::new(|_| Vec::new())));
-    let open = async |groups: &Groups<Alarms>| {
-        let options = groups.options().founders(ids);
-        groups.open(GroupId(1 << 32), options, Opener::in_memory(Alarms::default)).await.unwrap()
+    let open = async |id| {
+        let node = cluster.node(id).unwrap();
+        let options = node.groups.options().founders(ids);
+        let copy = node.groups.open(GroupId(1 << 32), options, Opener::in_memory(Alarms::default)).await.unwrap();
+        node.copies.lock().push(copy.clone());
+        copy
     };
-    let copies = join_all(nodes.iter().map(open)).await;
+    let copies = join_all(ids.map(open)).await;
     for (id, after) in [(1, Duration::from_secs(2)), (2, HOUR), (3, 3 * HOUR)] {
         copies[0].submit(Command::Set { id, after }).await.unwrap();
     }

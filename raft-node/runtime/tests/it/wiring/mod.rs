@@ -4,4 +4,5 @@ mod backups;
 mod callers_runtime;
 mod groups;
 mod membership;
+mod routing;
 mod snapshots;

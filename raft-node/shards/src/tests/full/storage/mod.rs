@@ -6,8 +6,8 @@ mod small_disks;
 
 use futures_util::{StreamExt as _, stream};
 use raft_core::LogIndex;
-use raft_node_replica::groups::setters::StoreOptions;
 use raft_storage::Engine;
+use raft_storage::StoreOptions;
 use serde::{Deserialize, Serialize};
 
 use crate::tests::*;

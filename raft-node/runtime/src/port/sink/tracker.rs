@@ -13,7 +13,7 @@ use crate::base::logging::request_log::{self, LARGE_BYTES, Load, Requester, Summ
 const SLOTS: usize = 16;
 
 /// Says what the log may show of a request, as far as that depends on the state machine.
-pub(crate) type Summarize = fn(&Request) -> Option<Summary>;
+pub(crate) type Summarize = Box<dyn Fn(&Request) -> Option<Summary> + Send>;
 
 struct Tracked {
     id: u64,

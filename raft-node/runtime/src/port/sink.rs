@@ -14,7 +14,7 @@ use raft_net::ports::{Activity, Mark};
 use raft_node_api::protocol::{FRAME_HEADER, Request, Response, encode_done};
 use tokio::sync::{Notify, OwnedSemaphorePermit};
 
-pub(super) use self::tracker::{Summarize, Tracker};
+pub(super) use self::tracker::Tracker;
 use super::quota::Allowance;
 use crate::base::requests::reply::{Outcome, ReplySink, RequestError};
 

@@ -6,11 +6,11 @@ use raft_core::{NodeId, TransferError};
 use raft_node_api::protocol::{Request, Response};
 
 use super::audited::AuditedChange;
+use super::sink::ConnectionSink;
 use crate::base::error::{SnapshotError, TransferFailure};
 use crate::base::logging::request_log::Requester;
 use crate::base::requests::reply::{ReplySink as _, RequestError, Responder};
 use crate::handle::Raft;
-use crate::server::sink::ConnectionSink;
 
 /// Begins to carry out a request. Its response goes to `sink`.
 pub(super) fn administer(raft: &Arc<Raft>, request: Request, by: Requester<'_>, id: u64, sink: &Arc<ConnectionSink>) {

@@ -12,9 +12,9 @@ use tokio::sync::Semaphore;
 
 use super::sink::CONNECTIONS;
 
-/// Most bytes of one client's requests that a program has [taken](super::Taker). A larger batch is taken when it is alone.
-pub(super) const TAKEN_BYTES: usize = 64 << 20;
-/// Most taken requests of one client that are at long work at a time.
+/// Most bytes of one client's requests that a program has [taken](crate::server::Taker). A larger batch is taken when it is alone.
+pub(super) const TICKET_BYTES: usize = 64 << 20;
+/// Most requests of one client that are at long work at a time.
 const TURNS: usize = 4;
 
 /// The clients that are connected.
@@ -47,8 +47,8 @@ pub(super) struct Allowance {
     untaken: AtomicUsize,
     /// Permits to send a large request: see [`CONNECTIONS`].
     pub(super) large_requests: Arc<Semaphore>,
-    /// A permit for each of [`TAKEN_BYTES`].
-    pub(super) taken_bytes: Arc<Semaphore>,
+    /// A permit for each of [`TICKET_BYTES`].
+    pub(super) ticket_bytes: Arc<Semaphore>,
     /// A permit for each of [`TURNS`].
     pub(super) turns: Arc<Semaphore>,
 }
@@ -57,8 +57,8 @@ impl Allowance {
     fn new(limit: usize) -> Self {
         let [in_flight, untaken] = [const { AtomicUsize::new(0) }; 2];
         let large_requests = Arc::new(Semaphore::new(CONNECTIONS));
-        let taken_bytes = Arc::new(Semaphore::new(TAKEN_BYTES));
-        Allowance { limit, in_flight, untaken, large_requests, taken_bytes, turns: Arc::new(Semaphore::new(TURNS)) }
+        let ticket_bytes = Arc::new(Semaphore::new(TICKET_BYTES));
+        Allowance { limit, in_flight, untaken, large_requests, ticket_bytes, turns: Arc::new(Semaphore::new(TURNS)) }
     }
 
     /// Admits up to `wanted` more requests; returns how many. For each of these, [`end`](Self::end) follows.

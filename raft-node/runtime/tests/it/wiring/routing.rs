@@ -1,12 +1,20 @@
 //! A node that leads alone, and whose own proposals get scripted responses.
 
 use std::collections::VecDeque;
+use std::time::Duration;
 
+use bytes::Bytes;
 use parking_lot::Mutex;
+use raft_core::NodeId;
+use raft_node_api::protocol::{Request, Response};
+use raft_node_client::retry::Failure;
+use raft_node_runtime::cluster::route::{GivenUp, Policy, Proposer, Repeat};
+use raft_node_runtime::layout::Layout;
+use raft_node_runtime::repair::{Repair, Repairs};
+use raft_node_runtime::{Node, NodeSettings};
+use raft_storage::Identity;
 use testkit::machines::Counter;
 use testkit::{CLUSTER, Site};
-
-use super::*;
 
 const POLICY: Policy =
     Policy { timeout: Duration::from_mins(1), last_answer: Duration::ZERO, waits_out_refusals: true };
@@ -23,12 +31,18 @@ impl Proposer for Script {
 
 async fn send(policy: Policy, repeat: Repeat, responses: &[Response]) -> Result<Bytes, GivenUp> {
     let site = Site::new();
-    let tls = site.node_tls(NodeId(1));
-    let builder = Raft::builder(Counter::default()).identity(NodeId(1), CLUSTER).data_dir(site.dir());
-    let raft = builder.listen("127.0.0.1:0".parse().unwrap()).tls(tls).accept_forwarding().start().await.unwrap();
+    let id = NodeId(1);
+    let mut settings = NodeSettings::default();
+    settings.identity = Some(Identity::new(CLUSTER, id));
+    settings.data_dir = Some(site.dir().to_owned());
+    settings.tls = Some(site.node_tls(id));
+    settings.listen = Some("127.0.0.1:0".parse().unwrap());
+    let repair = Repair::open(site.dir(), Layout::default(), CLUSTER, id, Repairs::Never).unwrap();
+    let launched = Node::launch(settings, repair, Counter::default(), policy).await.unwrap();
+    let router = launched.router();
+    let raft = &router.raft;
     raft.leader().wait_for(Option::is_some).await.unwrap();
 
-    let router = Router::new(raft.clone(), policy).unwrap();
     let script = Script(Mutex::new(responses.iter().cloned().collect()));
     let request = Request::Write { group: raft.group(), command: "command".into() };
     let outcome = router.begin(repeat).at_leader(&request, &script).await;
@@ -73,13 +87,4 @@ async fn a_refusal_for_now_is_waited_out_only_by_policy() {
     let at_once = Policy { waits_out_refusals: false, ..POLICY };
     let given_up = send(at_once, Repeat::Never, &[refused(true)]).await.unwrap_err();
     assert_eq!(given_up.failure, Failure::RefusedForNow("no".to_owned()));
-}
-
-#[tokio::test]
-async fn a_deposed_leader_has_the_time_of_the_policy_to_answer() {
-    let (leader, leaders) = watch::channel(Some(NodeId(1)));
-    leader.send_replace(Some(NodeId(2)));
-    let late = sleep(Duration::from_millis(20));
-    assert_eq!(while_it_leads(late, leaders.clone(), Duration::from_hours(1)).await, Some(()));
-    assert_eq!(while_it_leads(std::future::pending::<()>(), leaders, Duration::ZERO).await, None);
 }

@@ -2,11 +2,15 @@
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
+use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use raft_core::{GroupId, LogIndex};
-use raft_node_runtime::disk::{Disk, Space};
-use raft_node_runtime::{GroupStatus, Node, Raft};
+
+use crate::base::files::disk::{Disk, Space};
+use crate::event_loop::control::GroupStatus;
+use crate::handle::Raft;
+use crate::node_handle::Node;
 
 /// Time between two measurements of the disk.
 const INTERVAL: Duration = Duration::from_millis(200);
@@ -46,12 +50,13 @@ impl FreeSpace {
         }
     }
 
-    /// Runs until it is dropped. `reserve` tells how many bytes must stay free on the disk.
-    pub(super) async fn run(mut self, data_dir: PathBuf, reserve: impl Fn(Disk) -> u64) {
+    /// Runs until it is dropped.
+    pub(super) async fn run(mut self, data_dir: PathBuf) {
         loop {
             let (measured_at, entries) = (Instant::now(), self.written_entries());
             // If the directory is gone, the node is about to notice.
-            let space = Disk::of(&data_dir).ok().and_then(|disk| disk.space(reserve(disk)));
+            let disk = Disk::of(&data_dir).ok();
+            let space = disk.and_then(|disk| disk.space(disk.reserve(self.node.kept_free.load(Ordering::Relaxed))));
             if let Some(space) = space {
                 self.free(space, measured_at).await;
             }
