@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use raft_core::{Config, GroupId, LogIndex, NodeId};
-use raft_net::{Certificates, ClientConnection, Inbound, NetConfig, QuicTransport, TlsIdentity, Transport};
+use raft_net::{Certificates, ClientConnection, Inbound, NetConfig, NetError, QuicTransport, TlsIdentity, Transport};
 use raft_node_api::MemberInfo;
 use raft_node_client::Dialler;
 use raft_storage::{Storage, StorageError, Store};
@@ -85,6 +85,8 @@ impl NodeSettings {
         let data_dir = self.data_dir()?.to_owned();
         let listen = self.listen.ok_or(StartError::Missing("listen"))?;
         let tls = self.tls()?.clone();
+        // The transport checks this too, but only after the directory has been given to its owner.
+        tls.expect_node(&owner.cluster, owner.node).map_err(NetError::from)?;
         let NodeSettings { listen_at_each, net: settings, renewed_tls, storage: options, peers: elsewhere, .. } = self;
         let id = site.id;
         let about = if site.info == MemberInfo::default() { Bytes::new() } else { site.info.encode() };

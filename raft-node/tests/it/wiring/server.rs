@@ -171,3 +171,15 @@ async fn a_restored_backup_has_what_was_acknowledged_before_it() {
     let found = new.client().get(b"k", Consistency::Linearizable).await.expect("read");
     assert_eq!(found.expect("kept").value, "acknowledged");
 }
+
+#[test]
+fn a_wrong_certificate_changes_no_file() {
+    let cluster = Cluster::prepare(2, "");
+    let id = NodeId(1);
+    cluster.edit(id, "certs/node-1.pem", "certs/node-2.pem");
+    cluster.edit(id, "certs/node-1.key", "certs/node-2.key");
+    let files = || fs::read_dir(cluster.file(id, "data")).map_or(0, Iterator::count);
+    let before = files();
+    cluster.run_on(id, "serve").assert_says(1, "the certificate is for node 2");
+    assert_eq!(files(), before);
+}

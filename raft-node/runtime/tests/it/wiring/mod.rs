@@ -6,3 +6,4 @@ mod groups;
 mod membership;
 mod routing;
 mod snapshots;
+mod start;
