@@ -44,7 +44,7 @@ use parking_lot::Mutex;
 use raft_core::NodeId;
 use raft_node_api::{Consistency, protocol};
 use raft_node_client::Forwarder;
-use raft_node_client::retry;
+use raft_node_client::retry::{self, WaitsOut};
 use raft_node_runtime::Raft;
 use raft_node_runtime::backups::Backups;
 use raft_node_runtime::cluster::route::{Attempts, LONGEST_PAUSE, Policy, Proposer, Repeat, Router};
@@ -419,21 +419,17 @@ impl KvService {
     pub async fn change_members(&self, change: protocol::MemberChange) -> Result<(), Error> {
         let request = protocol::Request::Member { group: self.raft().group(), change: Box::new(change) };
         let end = Instant::now() + CHANGE_WITHIN;
-        loop {
-            match self
-                .router
-                .begin(Repeat::Never)
-                .at_leader(&request, self.raft())
-                .await
-                .map_err(|given_up| given_up.failure)
-            {
-                Ok(_) => return Ok(()),
-                Err(retry::Failure::RefusedForNow(_)) if Instant::now() < end => sleep(LONGEST_PAUSE).await,
-                Err(retry::Failure::RefusedForNow(why)) => return Err(Error::NotYet(why)),
-                Err(retry::Failure::BadRequest(why)) => return Err(Error::Rejected(why)),
-                Err(failure) => return Err(Error::of(failure)),
-            }
+        let mut attempts = self.router.begin(Repeat::Never);
+        while let Err(failure) = attempts.ask_leader(&request, self.raft()).await {
+            attempts.retries.rules.waits_out =
+                if Instant::now() < end { WaitsOut::Refusals } else { WaitsOut::Elections };
+            attempts.after(failure).await.map_err(|given_up| match given_up.failure {
+                retry::Failure::RefusedForNow(why) => Error::NotYet(why),
+                retry::Failure::BadRequest(why) => Error::Rejected(why),
+                other => Error::of(other),
+            })?;
         }
+        Ok(())
     }
 
     /// Has this node remove what is compacted, and returns when it has.

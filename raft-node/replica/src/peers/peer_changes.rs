@@ -14,9 +14,10 @@ use futures_util::stream::FuturesUnordered;
 use raft_core::{LogIndex, NodeId};
 use raft_node_api::Consistency;
 use raft_node_api::protocol::{Request, Response};
+use raft_node_client::retry::{WaitsOut, judge};
 use raft_node_remote::change::{Found, Page};
-use raft_node_runtime::cluster::route::{LONGEST_PAUSE, Router};
-use tokio::time::{Instant, sleep, timeout_at};
+use raft_node_runtime::cluster::route::{Repeat, Router};
+use tokio::time::{Instant, timeout_at};
 
 use crate::state::shared::Shared;
 
@@ -56,16 +57,17 @@ pub(crate) async fn fetch(
 async fn ask(router: &Router, peer: NodeId, after: LogIndex, end: Instant) -> Option<Page> {
     let query = [&TAG[..], &after.0.to_le_bytes()].concat().into();
     let request = Request::Read { group: router.raft.group(), consistency: Consistency::Stale, query };
-    loop {
-        match router.forwarder.ask(peer, &request, end).await {
-            Ok(Response::Done(answer)) => {
-                let Ok(Found::Page(page)) = postcard::from_bytes(&answer) else { return None };
-                return Some(page);
-            }
-            Ok(Response::Busy { .. } | Response::Refused { later: true, .. }) | Err(_) => sleep(LONGEST_PAUSE).await,
-            Ok(_) => return None,
+    let mut attempts = router.begin(Repeat::Harmless);
+    attempts.end = end;
+    attempts.retries.rules.waits_out = WaitsOut::Overload;
+    let answer = loop {
+        match judge(peer, router.forwarder.ask(peer, &request, end).await) {
+            Ok(answer) => break answer,
+            Err(failure) => attempts.after(failure).await.ok()?,
         }
-    }
+    };
+    let Ok(Found::Page(page)) = postcard::from_bytes(&answer) else { return None };
+    Some(page)
 }
 
 /// Answers another member's `query`, if it asks for changes.
