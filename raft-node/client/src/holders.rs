@@ -60,9 +60,9 @@ impl Holders {
             let failure = match self.ask_one(forwarder, node, request, end).await {
                 Ok(body) => {
                     if is_write {
-                        self.preferred.set(node)
+                        self.preferred.set(node);
                     } else {
-                        self.preferred.begin(node)
+                        self.preferred.begin(node);
                     }
                     return Some(Ok(body));
                 }

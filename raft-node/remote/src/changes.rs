@@ -40,13 +40,21 @@ pub struct RemoteChanges<Command, Reply, Query = (), Answer = ()> {
     items: VecDeque<Item>,
     /// The poll that is under way, if there is one. It is a task, so that it outlasts a dropped future.
     poll: JoinSet<Result<Found, ReplicaError>>,
-    types: PhantomData<fn(Command, Query) -> (Reply, Answer)>,
+    commands: PhantomData<fn(Command) -> Reply>,
+    queries: PhantomData<fn(Query) -> Answer>,
 }
 
 impl<C, R, Q, A> RemoteChanges<C, R, Q, A> {
     /// A stream of the changes after `index`, from `source`. [`Remote::changes_after`](crate::Remote::changes_after) calls this.
     pub fn after(source: Arc<dyn ChangeSource>, index: LogIndex) -> Self {
-        RemoteChanges { source, position: index, items: VecDeque::new(), poll: JoinSet::new(), types: PhantomData }
+        RemoteChanges {
+            source,
+            position: index,
+            items: VecDeque::new(),
+            poll: JoinSet::new(),
+            commands: PhantomData,
+            queries: PhantomData,
+        }
     }
 
     /// Like [`after`](Self::after), and begins after all that was acknowledged before the call.
