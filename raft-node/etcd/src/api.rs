@@ -163,9 +163,9 @@ impl Client {
         let record = audit::Change::begin(self.requester(), description);
         let outcome = change.await;
         record.end(match &outcome {
-            Ok(_) => audit::Outcome::Made,
-            Err(status) if status.code() == tonic::Code::Unavailable => audit::Outcome::Unknown,
-            Err(_) => audit::Outcome::Refused,
+            Ok(_) => audit::ChangeOutcome::Made,
+            Err(status) if status.code() == tonic::Code::Unavailable => audit::ChangeOutcome::Unknown,
+            Err(_) => audit::ChangeOutcome::Refused,
         });
         outcome
     }

@@ -15,7 +15,7 @@ use raft_storage::Identity;
 use crate::advice::{ForReplica, ForShards};
 use crate::application::marker::{Marker, Owner};
 use crate::application::replicated::{Replicated, State};
-use crate::handle::{self, OwnNode, Replica};
+use crate::handle::{Member, OwnNode, Replica};
 use crate::machine::opener::{Opener, blocking};
 use crate::machine::{Machine, backup};
 #[cfg(feature = "monitoring")]
@@ -149,7 +149,7 @@ impl<A: Replicated> HomeGroup<A> {
         // The node runs whether handles are left or not, and so does its port for metrics.
         let kept = own.clone();
         tokio::spawn(async move { kept.stopped().await });
-        Ok(Replica::new(handle::Node::new(router, shared, Some(own)), state))
+        Ok(Replica::new(Member::new(router, shared, Some(own)), state))
     }
 
     pub(crate) fn restore(self, mut node: NodeSettings, backup: &Path) -> Result<Backup, StartError> {

@@ -28,7 +28,7 @@ use crate::base::metrics::Metrics;
 use crate::base::metrics::checks::Checks;
 use crate::base::requests::reply::{Applied, OneShot, RequestError, Responder};
 use crate::base::requests::request::{
-    Batch, Life, Proposal, ReadRequest, Request, RequestQueue, Stopped, wait_for_end,
+    Life, Proposal, ReadRequest, Request, RequestBatch, RequestQueue, Stopped, wait_for_end,
 };
 use crate::base::requests::state::RaftState;
 use crate::base::requests::upkeep::Upkeep;
@@ -158,7 +158,7 @@ impl Raft {
         let (responder, outcome) = OneShot::responder();
         let command: Bytes = command.into();
         let _freed_here = (command.len() <= FREED_BY_CALLER && command.is_unique()).then(|| command.clone());
-        self.propose_all(Batch::from([Proposal { command, responder }]));
+        self.propose_all(RequestBatch::from([Proposal { command, responder }]));
         outcome.await
     }
 
@@ -194,7 +194,7 @@ impl Raft {
     /// wait already), wait for the time that the error names.
     pub async fn read(&self, query: impl Into<Bytes>, consistency: Consistency) -> Result<Bytes, RequestError> {
         let (responder, outcome) = OneShot::responder();
-        self.send(Request::Read(Batch::from([ReadRequest { query: query.into(), consistency, responder }])));
+        self.send(Request::Read(RequestBatch::from([ReadRequest { query: query.into(), consistency, responder }])));
         outcome.await.map(|applied| applied.reply)
     }
 
@@ -269,7 +269,7 @@ impl Raft {
         self.propose_all(proposals.into());
     }
 
-    fn propose_all(&self, proposals: Batch<Proposal>) {
+    fn propose_all(&self, proposals: RequestBatch<Proposal>) {
         let asked = self.metrics.timings.as_ref().map(|timings| timings.now());
         self.send(Request::Propose { proposals, asked });
     }

@@ -7,7 +7,7 @@ use parking_lot::Mutex;
 use raft_core::{GroupId, NodeId};
 use raft_node_api::ShardId;
 use raft_node_replica::{App, ReplicaError, Replicated};
-use raft_node_runtime::cluster::status::shards::{Group, MAX_PROBLEMS, Problem, Report};
+use raft_node_runtime::cluster::status::shards::{MAX_PROBLEMS, Problem, Report, ShardGroup};
 use raft_node_runtime::cluster::trouble::Trouble;
 
 use crate::host::Host;
@@ -35,8 +35,8 @@ pub(crate) fn serve<A: Replicated>(host: &Arc<Host<A>>, findings: Arc<Mutex<Find
     });
 }
 
-fn groups(map: &Map) -> Vec<Group> {
-    let listed = map.shards.iter().map(|(shard, entry)| Group {
+fn groups(map: &Map) -> Vec<ShardGroup> {
+    let listed = map.shards.iter().map(|(shard, entry)| ShardGroup {
         shard: *shard,
         generation: entry.generation,
         wanted: entry.wanted.clone(),
@@ -51,7 +51,7 @@ fn groups(map: &Map) -> Vec<Group> {
     }
     let unlisted = unlisted.into_iter().filter_map(|(group, holders)| {
         let (shard, generation) = ShardId::of(group)?;
-        Some(Group { shard, generation, wanted: Vec::new(), voters: holders.clone(), holders })
+        Some(ShardGroup { shard, generation, wanted: Vec::new(), voters: holders.clone(), holders })
     });
     listed.chain(unlisted).collect()
 }

@@ -10,7 +10,7 @@ use raft_node::Consistency;
 use raft_node::client::protocol::NodeStatus;
 use raft_node::client::{Client, Error};
 use raft_node_api::facts::Facts;
-use raft_node_runtime::cluster::status::shards::{Group, QUERY, Report};
+use raft_node_runtime::cluster::status::shards::{QUERY, Report, ShardGroup};
 
 use super::commands::reason;
 
@@ -76,7 +76,7 @@ impl Survey {
 
     /// The statuses in a shard's group, of its members and of the nodes that the map names. Nodes that have not answered at
     /// home are left out, since each shard would wait for them.
-    pub(super) async fn statuses(&self, client: &Client, group: &Group) -> Answers {
+    pub(super) async fn statuses(&self, client: &Client, group: &ShardGroup) -> Answers {
         let client = client.group(group.id());
         let mut answers = Answers::new();
         loop {

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use raft_core::NodeId;
 use raft_node::Consistency;
 use raft_node::client::{self, Client};
-use raft_node_runtime::cluster::status::shards::Group;
+use raft_node_runtime::cluster::status::shards::ShardGroup;
 use serde_json::json;
 
 use super::shards::{Answers, Survey};
@@ -55,7 +55,7 @@ pub(super) fn run(args: &SnapshotArgs) -> Result<Done> {
 }
 
 /// The groups of the shards, if the cluster has any.
-async fn groups(client: &Client, home: &Answers, may_be_stale: bool) -> Result<Option<Vec<Group>>> {
+async fn groups(client: &Client, home: &Answers, may_be_stale: bool) -> Result<Option<Vec<ShardGroup>>> {
     let Some(survey) = Survey::take(client, home).await else { return Ok(None) };
     let report = match survey.reports.values().flatten().next() {
         Some(report) if may_be_stale => report.clone(),
@@ -66,7 +66,12 @@ async fn groups(client: &Client, home: &Answers, may_be_stale: bool) -> Result<O
 
 /// Has one node make a snapshot in its home group, and in each of the `groups` in which it votes. Returns the index of the
 /// first, and the number of the others.
-async fn snapshot_all(client: &Client, node: NodeId, groups: &[Group], args: &SnapshotArgs) -> Result<(u64, usize)> {
+async fn snapshot_all(
+    client: &Client,
+    node: NodeId,
+    groups: &[ShardGroup],
+    args: &SnapshotArgs,
+) -> Result<(u64, usize)> {
     let index = snapshot_at(client, node, args).await?;
     let (mut copies, mut failure) = (0, None);
     for group in groups.iter().filter(|group| group.voters.contains(&node)) {

@@ -133,7 +133,7 @@ fn waits(raft: &Raft) -> Waits {
 pub type HealthDocument = fn(&Result<(), Unhealthy>) -> String;
 
 /// The node that is reported on.
-struct Node {
+struct Exported {
     findings: Arc<Findings>,
     page: Page,
     health_document: Option<HealthDocument>,
@@ -157,7 +157,7 @@ fn describe(findings: &Findings, raft: &Raft, status: &Status) -> NodeStatus {
     status::status(raft.metrics(), findings).complete(&findings.node.cluster, raft, status)
 }
 
-impl Node {
+impl Exported {
     fn running(&self) -> Result<Raft, String> {
         running(&self.findings)
     }
@@ -196,11 +196,11 @@ pub async fn serve(listener: TcpListener, findings: Arc<Findings>) {
 
 /// The parts of [`serve`], for a port with TLS or with another form of `/health`.
 #[derive(Clone)]
-pub struct Exporter(Arc<Node>);
+pub struct Exporter(Arc<Exported>);
 
 impl Exporter {
     pub fn new(findings: Arc<Findings>, health_document: Option<HealthDocument>) -> Self {
-        let node = Arc::new(Node { page: Page::new(&findings.node), findings, health_document });
+        let node = Arc::new(Exported { page: Page::new(&findings.node), findings, health_document });
         tokio::spawn(record(Arc::downgrade(&node)));
         Exporter(node)
     }
@@ -263,7 +263,7 @@ impl Exporter {
 }
 
 /// Feeds the charts of the page, as long as requests are answered.
-async fn record(node: Weak<Node>) {
+async fn record(node: Weak<Exported>) {
     while let Some(node) = node.upgrade() {
         if let Ok(raft) = node.running() {
             node.page.record(raft.metrics());
@@ -273,7 +273,7 @@ async fn record(node: Weak<Node>) {
     }
 }
 
-async fn respond(request: Request<Incoming>, node: &Node) -> Response<Full<Bytes>> {
+async fn respond(request: Request<Incoming>, node: &Exported) -> Response<Full<Bytes>> {
     let answer = |kind, found| match found {
         Ok(text) => (StatusCode::OK, kind, text),
         Err(why) => (StatusCode::SERVICE_UNAVAILABLE, PLAIN, format!("{why}\n")),

@@ -7,15 +7,15 @@ use raft_node_api::facts::Facts;
 use raft_node_api::protocol::{Member, NodeStatus};
 use raft_node_client::Error;
 
-type Answers = BTreeMap<NodeId, Result<NodeStatus, Error>>;
+type StatusResults = BTreeMap<NodeId, Result<NodeStatus, Error>>;
 
 /// Two nodes that cannot belong to one cluster, if there are any.
-pub fn split_brain(answers: &Answers) -> Option<[NodeId; 2]> {
+pub fn split_brain(answers: &StatusResults) -> Option<[NodeId; 2]> {
     separate_leaders(answers).or_else(|| separate_foundings(answers))
 }
 
 /// Two nodes with different founding ids. Neither need have a leader.
-fn separate_foundings(answers: &Answers) -> Option<[NodeId; 2]> {
+fn separate_foundings(answers: &StatusResults) -> Option<[NodeId; 2]> {
     let mut bound = answers.values().flatten().filter_map(|it| Some((it.node, Facts::of(it).founding_id?)));
     let (first, id) = bound.next()?;
     bound.find(|(_, other)| *other != id).map(|(other, _)| [first, other])
@@ -25,7 +25,7 @@ fn separate_foundings(answers: &Answers) -> Option<[NodeId; 2]> {
 ///
 /// A leader that has been deposed and does not know yet has an older term than its successor, has members in common
 /// with it, and is not followed by a majority.
-fn separate_leaders(answers: &Answers) -> Option<[NodeId; 2]> {
+fn separate_leaders(answers: &StatusResults) -> Option<[NodeId; 2]> {
     let leaders: Vec<_> = answers.values().flatten().filter(|status| status.is_leader()).collect();
     let has_majority = |leader: &NodeStatus| {
         let voters: Vec<_> = leader.members.iter().filter(|(_, member)| !member.is_learner()).collect();

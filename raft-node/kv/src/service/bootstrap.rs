@@ -35,7 +35,7 @@ impl Bootstrap {
             let requester = Requester { user: Some(&client), address: None };
             let change = audit::Change::begin(requester, "the node is asked to bootstrap a cluster".to_owned());
             let accepted = self.accept(&raft).await;
-            change.end(if accepted.is_ok() { audit::Outcome::Made } else { audit::Outcome::Refused });
+            change.end(if accepted.is_ok() { audit::ChangeOutcome::Made } else { audit::ChangeOutcome::Refused });
             if let Err(refusal) = accepted {
                 return refusal;
             }

@@ -2,7 +2,7 @@
 //!
 //! The id of a session is easy to guess. With it, one client could read the kept reply of another, or use up the other's
 //! serial numbers. So the leader *claims* each session for the client that has asked for it, before it tells the id. The
-//! claim is an entry in that session which no application takes for a command. Its serial number is the [`Owner`], which
+//! claim is an entry in that session which no application takes for a command. Its serial number is the [`SessionOwner`], which
 //! is higher than any number that a client may use, so the session keeps it for good. Every release applies a claim alike.
 
 use std::collections::HashMap;
@@ -30,11 +30,11 @@ const CACHED: usize = 20_000;
 
 /// Stands for the name in a certificate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub(crate) struct Owner(u64);
+pub(crate) struct SessionOwner(u64);
 
-impl Owner {
+impl SessionOwner {
     pub(crate) fn named(name: &str) -> Self {
-        Owner(FIRST_OWNER | pki::number_of(name))
+        SessionOwner(FIRST_OWNER | pki::number_of(name))
     }
 
     fn claim(self, session: u64) -> Bytes {
@@ -54,25 +54,25 @@ pub(crate) fn answer(sessions: &Sessions<Vec<u8>>, query: &[u8], answer: &mut By
 #[derive(Default)]
 pub(crate) struct Owners {
     /// A session never changes its owner, and its id is never used again.
-    cached: Mutex<HashMap<u64, Owner>>,
+    cached: Mutex<HashMap<u64, SessionOwner>>,
     /// For each client that has opened sessions lately: when it may open [`OPENS_AT_ONCE`] again.
-    recovered_at: Mutex<HashMap<Owner, Instant>>,
+    recovered_at: Mutex<HashMap<SessionOwner, Instant>>,
 }
 
 impl Owners {
-    pub(crate) fn cached(&self, session: u64) -> Option<Owner> {
+    pub(crate) fn cached(&self, session: u64) -> Option<SessionOwner> {
         self.cached.lock().get(&session).copied()
     }
 
     /// Asks the state machine. `None` if the session has ended, or is no client's.
-    pub(crate) async fn look_up(&self, raft: &Raft, session: u64) -> Result<Option<Owner>, RequestError> {
+    pub(crate) async fn look_up(&self, raft: &Raft, session: u64) -> Result<Option<SessionOwner>, RequestError> {
         let answer = raft.read(Bytes::copy_from_slice(&session.to_le_bytes()), Consistency::Linearizable).await?;
-        let owner = answer[..].try_into().ok().map(|owner| Owner(u64::from_le_bytes(owner)));
+        let owner = answer[..].try_into().ok().map(|owner| SessionOwner(u64::from_le_bytes(owner)));
         Ok(owner.inspect(|owner| self.cache(session, *owner)))
     }
 
     /// Opens a session at the leader, and claims it. `None` if the session has ended before it was claimed.
-    pub(crate) async fn open(&self, raft: &Raft, owner: Owner) -> Result<Option<u64>, RequestError> {
+    pub(crate) async fn open(&self, raft: &Raft, owner: SessionOwner) -> Result<Option<u64>, RequestError> {
         let opened = raft.propose(Envelope::Open.encode()).await?;
         let Some(SessionAnswer::Opened { session }) = SessionAnswer::decode(&opened.reply) else { return Ok(None) };
         let claimed = raft.propose(owner.claim(session)).await?;
@@ -82,7 +82,7 @@ impl Owners {
     }
 
     /// Whether the client may open one more session `now`. If so, that session is counted.
-    pub(crate) fn may_open(&self, owner: Owner, now: Instant) -> bool {
+    pub(crate) fn may_open(&self, owner: SessionOwner, now: Instant) -> bool {
         let mut recovered_at = self.recovered_at.lock();
         if !recovered_at.contains_key(&owner) {
             recovered_at.retain(|_, at| *at > now);
@@ -96,7 +96,7 @@ impl Owners {
         true
     }
 
-    fn cache(&self, session: u64, owner: Owner) {
+    fn cache(&self, session: u64, owner: SessionOwner) {
         let mut cached = self.cached.lock();
         if cached.len() >= CACHED {
             cached.clear();
@@ -113,8 +113,8 @@ mod tests {
     #[test]
     fn the_stored_bytes_stay_as_they_are() {
         // The SHA-256 of "abc" begins with ba 78 16 bf 8f 01 cf ea.
-        assert_eq!(Owner::named("abc"), Owner(0xeacf_018f_bf16_78ba));
-        let claim = Owner(FIRST_OWNER).claim(7);
+        assert_eq!(SessionOwner::named("abc"), SessionOwner(0xeacf_018f_bf16_78ba));
+        let claim = SessionOwner(FIRST_OWNER).claim(7);
         assert_eq!(claim[8..], *b"\x01\x07\x80\x80\x80\x80\x80\x80\x80\x80\x80\x01\x01\x04\xf5ao1");
         assert_eq!(Entry::of(CLAIM), Entry::Other);
     }
@@ -124,7 +124,7 @@ mod tests {
         let (owners, start) = (Owners::default(), Instant::now());
         let opened = |name, seconds| {
             let now = start + Duration::from_secs(seconds);
-            (0..10_000).filter(|_| owners.may_open(Owner::named(name), now)).count()
+            (0..10_000).filter(|_| owners.may_open(SessionOwner::named(name), now)).count()
         };
         assert_eq!([opened("a", 0), opened("a", 0), opened("b", 0)], [2000, 0, 2000]);
         assert_eq!([opened("a", 1), opened("a", 60)], [200, 2000]);

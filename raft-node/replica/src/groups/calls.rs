@@ -38,11 +38,11 @@ impl<A: Replicated> Groups<A> {
     /// # Errors
     /// As for [`Replica::submit`].
     pub async fn submit(&self, copy: &Replica<A>, command: Vec<u8>) -> Result<Bytes, ReplicaError> {
-        let attempts = copy.node.router.begin(Repeat::Recognised);
+        let attempts = copy.member.router.begin(Repeat::Recognised);
         let checked = Checked::of::<A>(&command, |_| Ok(()))?;
         drop(command);
         copy.wait_until_applicable(checked.version, checked.needs_time, &attempts).await?;
-        copy.node.sessions.submit(AsMember(attempts, &copy.node.shared.clock), &checked.command).await
+        copy.member.sessions.submit(AsMember(attempts, &copy.member.shared.clock), &checked.command).await
     }
 
     /// Has this node's `copy` answer an encoded query linearizably. `None` where a `Remote` would be told to ask again, or
@@ -50,12 +50,12 @@ impl<A: Replicated> Groups<A> {
     pub async fn query(&self, copy: &Replica<A>, query: &[u8]) -> Option<Result<Vec<u8>, ReplicaError>> {
         let run = async {
             copy.raft().read(Bytes::new(), Consistency::Linearizable).await.ok()?;
-            Some(self.0.settings.rights.query(None, query, &copy.state, &copy.node.shared).await)
+            Some(self.0.settings.rights.query(None, query, &copy.state, &copy.member.shared).await)
         };
         match timeout(WAIT_FOR, run).await.ok()?? {
             Ok(Queried::Answered(answer)) => Some(Ok(answer)),
             Ok(Queried::InBackground(task)) => {
-                let Ok(ended) = timeout(copy.node.router.policy.timeout, task).await else {
+                let Ok(ended) = timeout(copy.member.router.policy.timeout, task).await else {
                     return Some(Err(ReplicaError::Unavailable("the query has not ended in time".to_owned())));
                 };
                 ended.ok()

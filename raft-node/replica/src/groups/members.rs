@@ -19,7 +19,7 @@ impl<A: Replicated> Groups<A> {
         address: &str,
         in_place_of: Option<NodeId>,
     ) -> Result<(), ReplicaError> {
-        members::add(&copy.node.router, &copy.node.shared, id, address, Addition::Voter { in_place_of }).await
+        members::add(&copy.member.router, &copy.member.shared, id, address, Addition::Voter { in_place_of }).await
     }
 
     /// Does in the group of `copy` what [`Replica::remove_member`] does.
@@ -27,6 +27,6 @@ impl<A: Replicated> Groups<A> {
     /// # Errors
     /// As there.
     pub async fn remove_member(copy: &Replica<A>, id: NodeId) -> Result<(), ReplicaError> {
-        members::remove(&copy.node.router, id).await
+        members::remove(&copy.member.router, id).await
     }
 }

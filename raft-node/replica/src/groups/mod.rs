@@ -22,7 +22,7 @@ use raft_node_client::Candidates;
 use raft_node_runtime::cluster::route::Router;
 use raft_node_runtime::cluster::status::shards::Report;
 use raft_node_runtime::cluster::trouble::FailureKind;
-use raft_node_runtime::{Fatal, GroupError, GroupOptions, NodeSettings, Raft, StartError, Survivor};
+use raft_node_runtime::{Fatal, GroupError, GroupOptions, Node, NodeSettings, Raft, StartError, Survivor};
 use tokio::sync::{Semaphore, oneshot, watch};
 
 use self::folder::Folder;
@@ -30,7 +30,7 @@ use crate::application::app::App;
 use crate::application::marker::Owner;
 use crate::application::replicated::{Replicated, State};
 use crate::error::ReplicaError;
-use crate::handle::{Node, Replica};
+use crate::handle::{Member, Replica};
 pub use crate::machine::opener::Opener;
 use crate::machine::opener::blocking;
 use crate::machine::{Failure, Machine};
@@ -53,7 +53,7 @@ pub fn failure_kind<A: Replicated>(replica: &Replica<A>, failure: &Fatal) -> Fai
     match of_machine {
         Some(Failure::Panic(index, _)) => FailureKind::Panic(*index),
         Some(Failure::Unknown(index, _)) => FailureKind::UnknownCommand(*index),
-        _ => FailureKind::Stopped(replica.node.shared.feed.state_index()),
+        _ => FailureKind::Stopped(replica.member.shared.feed.state_index()),
     }
 }
 
@@ -61,8 +61,8 @@ pub fn failure_kind<A: Replicated>(replica: &Replica<A>, failure: &Fatal) -> Fai
 pub struct Groups<A>(Arc<Inner<A>>);
 
 struct Inner<A> {
-    home: Arc<Node>,
-    node: raft_node_runtime::Node,
+    home: Arc<Member>,
+    node: Node,
     dir: PathBuf,
     options: Box<dyn Fn() -> GroupOptions + Send + Sync>,
     settings: ReplicaSettings<A>,
@@ -105,7 +105,7 @@ impl<A: Replicated> Groups<A> {
         let dir = node.data_dir()?.to_owned();
         let options = Box::new(node.options_as_at_home()?);
         let replica = Self::home_group(&settings, home).start(node).await?;
-        let home = replica.node.clone();
+        let home = replica.member.clone();
         let node = home.home_of.as_ref().ok_or(StartError::Died)?.node.clone();
         if A::USES_TIME {
             let (sender, jumps) = watch::channel(());
@@ -147,7 +147,7 @@ impl<A: Replicated> Groups<A> {
         HomeGroup { settings: settings.of_home(), opener, shards: Some(shards) }
     }
 
-    pub fn node(&self) -> &raft_node_runtime::Node {
+    pub fn node(&self) -> &Node {
         &self.0.node
     }
 
@@ -334,7 +334,7 @@ impl<A: Replicated> Groups<A> {
             Ok(_) => claim.with_folder(|folder| folder.end_creation(true)).await,
             Err(_) => claim.end_creation().await,
         };
-        Ok(Replica::new(Node::new(opened?, shared, None), state))
+        Ok(Replica::new(Member::new(opened?, shared, None), state))
     }
 }
 

@@ -40,7 +40,7 @@ pub struct Changes<A> {
 impl<A: Replicated> Replica<A> {
     /// A stream of what this node applies from now on, whichever node it was submitted at.
     pub fn changes(&self) -> Changes<A> {
-        let shared = &self.node.shared;
+        let shared = &self.member.shared;
         Changes {
             replica: self.clone(),
             position: shared.feed.subscribe(),
@@ -82,7 +82,7 @@ impl<A: Replicated> Changes<A> {
                 return item.decode();
             }
             self.view.mark_unchanged();
-            match self.replica.node.shared.feed.after(self.position) {
+            match self.replica.member.shared.feed.after(self.position) {
                 Next::Item(item) => {
                     self.position = item.index;
                     return item.decode();
@@ -107,7 +107,7 @@ impl<A: Replicated> Changes<A> {
                 ready = self.replica.ready() => Some(ready),
             };
             self.is_position_checked = !matches!(ready, Some(Err(ReplicaError::Unavailable(_))));
-            let state_index = self.replica.node.shared.feed.state_index();
+            let state_index = self.replica.member.shared.feed.state_index();
             if matches!(ready, Some(Ok(_))) && state_index < self.position {
                 self.position = state_index;
                 return Err(ReplicaError::missed(state_index));
@@ -119,7 +119,7 @@ impl<A: Replicated> Changes<A> {
     /// Gets the first changes of the gap up to `end` from another member, or else moves the stream behind the gap.
     async fn fill_gap(&mut self, end: LogIndex) -> Result<(), ReplicaError> {
         let mut page = None;
-        if self.replica.node.shared.feed.keeps_changes() {
+        if self.replica.member.shared.feed.keeps_changes() {
             let fetch = self.fetch.get_or_insert_with(|| tokio::spawn(fetch(self.replica.clone(), self.position, end)));
             page = joined(fetch.await).flatten();
             self.fetch = None;
@@ -143,7 +143,7 @@ impl<A: Replicated> Changes<A> {
     /// # Errors
     /// As for `Replica::read`.
     pub async fn read<T>(&mut self, query: impl FnOnce(&A::State) -> T) -> Result<T, ReplicaError> {
-        let feed = &self.replica.node.shared.feed;
+        let feed = &self.replica.member.shared.feed;
         // Entries that were being applied when the first reader came are not recorded.
         self.replica.wait_applied(feed.complete_after()).await?;
         let (answer, index) = self.replica.read(|state| (query(state), feed.state_index())).await?;
@@ -168,12 +168,12 @@ impl<A: Replicated> Changes<A> {
         A::State: BackgroundReads,
     {
         let replica = self.replica.clone();
-        replica.wait_applied(replica.node.shared.feed.complete_after()).await?;
+        replica.wait_applied(replica.member.shared.feed.complete_after()).await?;
         replica.ready().await?;
-        let end = replica.node.router.begin(Repeat::Harmless).end;
-        let readers = replica.node.shared.readers.clone();
+        let end = replica.member.router.begin(Repeat::Harmless).end;
+        let readers = replica.member.shared.readers.clone();
         let read = readers.spawn(end, move |_| {
-            let (view, index) = replica.read_stale(|state| (state.view(), replica.node.shared.feed.state_index()))?;
+            let (view, index) = replica.read_stale(|state| (state.view(), replica.member.shared.feed.state_index()))?;
             let view = view.map_err(|error| {
                 ReplicaError::Refused(format!("the application gives no view: {}", harmless(&error.to_string())))
             })?;
@@ -205,7 +205,7 @@ async fn fetch<A: Replicated>(replica: Replica<A>, after: LogIndex, gap_end: Log
         return None;
     }
     let end = Instant::now() + peer_changes::TIMEOUT;
-    peer_changes::fetch(&replica.node.router, &replica.node.shared, after, gap_end, end).await
+    peer_changes::fetch(&replica.member.router, &replica.member.shared, after, gap_end, end).await
 }
 
 impl<A> Drop for Changes<A> {
@@ -213,7 +213,7 @@ impl<A> Drop for Changes<A> {
         if let Some(fetch) = &self.fetch {
             fetch.abort();
         }
-        self.replica.node.shared.feed.unsubscribe();
+        self.replica.member.shared.feed.unsubscribe();
     }
 }
 

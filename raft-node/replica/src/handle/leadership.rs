@@ -86,7 +86,7 @@ impl<A: Replicated> Leadership<A> {
     /// # Errors
     /// [`ReplicaError::NotLeader`] if the term is over; otherwise as for `Replica::submit`.
     pub async fn submit(&self, command: A::Command) -> Result<A::Reply, ReplicaError> {
-        let node = &self.replica.node;
+        let node = &self.replica.member;
         let attempts = node.router.begin(Repeat::Never);
         let command = Bytes::from(self.replica.prepare(command, &attempts).await?);
         let reply = self.propose(attempts, || node.shared.clock.stamp(command.clone())).await?;
@@ -144,7 +144,7 @@ impl<A: Replicated> Leadership<A> {
     /// Has an empty entry applied, which the application never sees. Unlike a read, it also waits for the commands that a
     /// failed run of the task has left in the log.
     async fn apply_earlier_entries(&self) -> Result<(), ReplicaError> {
-        self.propose(self.replica.node.router.begin(Repeat::Never), || Ok(Bytes::new())).await.map(drop)
+        self.propose(self.replica.member.router.begin(Repeat::Never), || Ok(Bytes::new())).await.map(drop)
     }
 }
 

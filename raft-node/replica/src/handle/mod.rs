@@ -14,7 +14,7 @@ use raft_core::{LogIndex, NodeId};
 use raft_node_cluster::monitoring::Monitoring;
 use raft_node_remote::sessions::Pool;
 use raft_node_runtime::cluster::route::{Attempts, Repeat, Router};
-use raft_node_runtime::{Backup, BackupError, Fatal, Raft, SnapshotError};
+use raft_node_runtime::{Backup, BackupError, Fatal, Node, Raft, SnapshotError};
 use tokio::sync::watch;
 use tokio::time::timeout_at;
 
@@ -36,12 +36,12 @@ use crate::state::view::View;
 /// Clones are handles to the same node. It runs until [`shutdown`](Self::shutdown) or a failure, whether handles are left
 /// or not. Calls wait through elections, and give up after the [timeout](crate::ReplicaBuilder::timeout).
 pub struct Replica<A> {
-    pub(super) node: Arc<Node>,
+    pub(super) member: Arc<Member>,
     pub(super) state: State<A>,
 }
 
 /// The parts of a replica that do not depend on the type of its application.
-pub(super) struct Node {
+pub(super) struct Member {
     pub(super) router: Arc<Router>,
     pub(super) shared: Arc<Shared>,
     pub(super) sessions: Pool,
@@ -53,7 +53,7 @@ pub(super) struct Node {
 /// What a home group holds beside its own parts.
 #[derive(Clone)]
 pub(crate) struct OwnNode {
-    pub(crate) node: raft_node_runtime::Node,
+    pub(crate) node: Node,
     #[cfg(feature = "monitoring")]
     pub(crate) monitoring: Option<Arc<Monitoring>>,
 }
@@ -70,21 +70,21 @@ impl OwnNode {
     }
 }
 
-impl Node {
+impl Member {
     pub(crate) fn new(router: Arc<Router>, shared: Arc<Shared>, home_of: Option<OwnNode>) -> Self {
-        Node { router, shared, sessions: Pool::default(), versions: Gate::default(), home_of }
+        Member { router, shared, sessions: Pool::default(), versions: Gate::default(), home_of }
     }
 }
 
 impl<A> Clone for Replica<A> {
     fn clone(&self) -> Self {
-        Replica { node: self.node.clone(), state: self.state.clone() }
+        Replica { member: self.member.clone(), state: self.state.clone() }
     }
 }
 
 impl<A> fmt::Debug for Replica<A> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Replica").field("id", &self.node.router.raft.id()).finish_non_exhaustive()
+        f.debug_struct("Replica").field("id", &self.member.router.raft.id()).finish_non_exhaustive()
     }
 }
 
@@ -95,13 +95,13 @@ pub fn checksum_request(id: u32) -> Bytes {
 }
 
 impl<A: Replicated> Replica<A> {
-    pub(super) fn new(node: Node, state: State<A>) -> Self {
-        Replica { node: Arc::new(node), state }
+    pub(super) fn new(member: Member, state: State<A>) -> Self {
+        Replica { member: Arc::new(member), state }
     }
 
     /// The id of this node.
     pub fn id(&self) -> NodeId {
-        self.node.router.raft.id()
+        self.member.router.raft.id()
     }
 
     /// Has a command applied on all nodes, and returns the reply. With `Ok` it is on the disks of a majority, and has
@@ -124,9 +124,9 @@ impl<A: Replicated> Replica<A> {
     /// # Errors
     /// As for `submit`.
     pub async fn submit_with_index(&self, command: A::Command) -> Result<(LogIndex, A::Reply), ReplicaError> {
-        let attempts = self.node.router.begin(Repeat::Recognised);
+        let attempts = self.member.router.begin(Repeat::Recognised);
         let command = self.prepare(command, &attempts).await?;
-        let reply = self.node.sessions.submit(AsMember(attempts, &self.node.shared.clock), &command).await?;
+        let reply = self.member.sessions.submit(AsMember(attempts, &self.member.shared.clock), &command).await?;
         format::decode_reply(&reply).map_err(ReplicaError::ReplyLost)
     }
 
@@ -149,7 +149,7 @@ impl<A: Replicated> Replica<A> {
         needs_time: bool,
         attempts: &Attempts<'_>,
     ) -> Result<(), ReplicaError> {
-        let Node { shared, versions, .. } = &*self.node;
+        let Member { shared, versions, .. } = &*self.member;
         if version > 0 && version > shared.events.required_version() {
             // Boxed: the future is large and rarely needed.
             Box::pin(versions.require(attempts.aside(), shared, version)).await?;
@@ -170,7 +170,7 @@ impl<A: Replicated> Replica<A> {
     /// # Errors
     /// [`ReplicaError::Unavailable`] or [`ReplicaError::Stopped`].
     pub async fn read<T>(&self, query: impl FnOnce(&A::State) -> T) -> Result<T, ReplicaError> {
-        let mut attempts = self.node.router.begin(Repeat::Harmless);
+        let mut attempts = self.member.router.begin(Repeat::Harmless);
         route::catch_up(&mut attempts).await?;
         let late =
             |_| ReplicaError::Unavailable("this node's state is busy with a restore, a checksum or a command".into());
@@ -183,7 +183,7 @@ impl<A: Replicated> Replica<A> {
     /// # Errors
     /// Only [`ReplicaError::Stopped`].
     pub async fn read_stale_async<T>(&self, query: impl FnOnce(&A::State) -> T) -> Result<T, ReplicaError> {
-        reads::read(&self.state, &self.node.shared.work, query).await
+        reads::read(&self.state, &self.member.shared.work, query).await
     }
 
     /// Like [`read_stale_async`](Self::read_stale_async), for threads outside a runtime: it blocks the calling thread for
@@ -201,7 +201,7 @@ impl<A: Replicated> Replica<A> {
     /// # Errors
     /// [`ReplicaError::Unavailable`] says what is missing; or [`ReplicaError::Stopped`].
     pub async fn ready(&self) -> Result<NodeId, ReplicaError> {
-        route::catch_up(&mut self.node.router.begin(Repeat::Harmless)).await
+        route::catch_up(&mut self.member.router.begin(Repeat::Harmless)).await
     }
 
     /// Waits, without a timeout, until this node has applied the entry at `index`.
@@ -209,7 +209,7 @@ impl<A: Replicated> Replica<A> {
     /// # Errors
     /// Only [`ReplicaError::Stopped`].
     pub async fn wait_applied(&self, index: LogIndex) -> Result<(), ReplicaError> {
-        let mut view = self.node.shared.events.watch();
+        let mut view = self.member.shared.events.watch();
         tokio::select! {
             biased;
             _ = view.wait_for(|view| view.applied >= index) => Ok(()),
@@ -222,7 +222,7 @@ impl<A: Replicated> Replica<A> {
     ///
     /// While you borrow the value, the node goes on, but no receiver gets a newer one. So copy what you need.
     pub fn events(&self) -> watch::Receiver<View> {
-        self.node.shared.events.subscribe()
+        self.member.shared.events.subscribe()
     }
 
     /// Asks all members for their [version](crate::App::VERSION) of the application, and returns the lowest. A member that
@@ -231,7 +231,7 @@ impl<A: Replicated> Replica<A> {
     /// # Errors
     /// [`ReplicaError::Unavailable`] or [`ReplicaError::Stopped`].
     pub async fn oldest_version(&self) -> Result<u32, ReplicaError> {
-        versions::oldest(self.node.router.begin(Repeat::Harmless), &self.node.shared).await
+        versions::oldest(self.member.router.begin(Repeat::Harmless), &self.member.shared).await
     }
 
     /// Has all members compute a [checksum](crate::App::checksum) of their state at one index, and compares these.
@@ -242,7 +242,7 @@ impl<A: Replicated> Replica<A> {
     /// # Errors
     /// [`VerifyError`] names the members that differ, or that were not compared.
     pub async fn verify(&self) -> Result<LogIndex, VerifyError> {
-        verify::verify(&self.node.router, &self.node.shared).await
+        verify::verify(&self.member.router, &self.member.shared).await
     }
 
     /// Writes a backup with every command that was acknowledged before the call into the new file `to`. Commands go on
@@ -274,8 +274,8 @@ impl<A: Replicated> Replica<A> {
     /// # Errors
     /// As for `add_voter`.
     pub async fn add_learner(&self, id: NodeId, address: &str) -> Result<(), ReplicaError> {
-        members::check_changeable(&self.node.router)?;
-        members::add(&self.node.router, &self.node.shared, id, address, Addition::Learner).await
+        members::check_changeable(&self.member.router)?;
+        members::add(&self.member.router, &self.member.shared, id, address, Addition::Learner).await
     }
 
     /// Adds the node at `address` (`host:port`), which was started with [`join`](crate::ReplicaBuilder::join): reads its
@@ -285,8 +285,8 @@ impl<A: Replicated> Replica<A> {
     /// # Errors
     /// See [`ReplicaError`]. The node may have become a learner. Repeating the call is safe, and does what is left.
     pub async fn add_voter(&self, id: NodeId, address: &str) -> Result<(), ReplicaError> {
-        members::check_changeable(&self.node.router)?;
-        members::add(&self.node.router, &self.node.shared, id, address, Addition::Voter { in_place_of: None }).await
+        members::check_changeable(&self.member.router)?;
+        members::add(&self.member.router, &self.member.shared, id, address, Addition::Voter { in_place_of: None }).await
     }
 
     /// Like [`add_voter`](Self::add_voter), and `old` leaves in the change that gives `new` its vote. If the ids are
@@ -295,8 +295,8 @@ impl<A: Replicated> Replica<A> {
     /// # Errors
     /// As for `add_voter`. With equal ids, the old member may have been removed, whatever the error is.
     pub async fn replace_member(&self, old: NodeId, new: NodeId, address: &str) -> Result<(), ReplicaError> {
-        members::check_changeable(&self.node.router)?;
-        members::add(&self.node.router, &self.node.shared, new, address, Addition::Voter { in_place_of: Some(old) })
+        members::check_changeable(&self.member.router)?;
+        members::add(&self.member.router, &self.member.shared, new, address, Addition::Voter { in_place_of: Some(old) })
             .await
     }
 
@@ -308,8 +308,8 @@ impl<A: Replicated> Replica<A> {
     /// # Errors
     /// See [`ReplicaError`]. Repeating the call is safe.
     pub async fn update_address(&self, id: NodeId, address: &str) -> Result<(), ReplicaError> {
-        members::check_changeable(&self.node.router)?;
-        members::update_address(&self.node.router, &self.node.shared, id, address).await
+        members::check_changeable(&self.member.router)?;
+        members::update_address(&self.member.router, &self.member.shared, id, address).await
     }
 
     /// Removes a member, which may be the leader or this node. It can be stopped then. Succeeds if `id` is no member.
@@ -317,8 +317,8 @@ impl<A: Replicated> Replica<A> {
     /// # Errors
     /// See [`ReplicaError`]. Repeating the call is safe, on a node that remains.
     pub async fn remove_member(&self, id: NodeId) -> Result<(), ReplicaError> {
-        members::check_changeable(&self.node.router)?;
-        members::remove(&self.node.router, id).await
+        members::check_changeable(&self.member.router)?;
+        members::remove(&self.member.router, id).await
     }
 
     /// Stops the node, and waits for its end. A leader hands over first.
@@ -328,7 +328,7 @@ impl<A: Replicated> Replica<A> {
     /// # Errors
     /// As for [`stopped`](Self::stopped).
     pub async fn shutdown(&self) -> Result<(), Arc<Fatal>> {
-        match &self.node.home_of {
+        match &self.member.home_of {
             Some(own) => own.node.shutdown_gracefully().await,
             None => self.raft().shutdown(),
         }
@@ -340,7 +340,7 @@ impl<A: Replicated> Replica<A> {
     /// # Errors
     /// The failure that made it stop, if it was not asked to.
     pub async fn stopped(&self) -> Result<(), Arc<Fatal>> {
-        match &self.node.home_of {
+        match &self.member.home_of {
             Some(own) => own.stopped().await,
             None => self.raft().stopped().await,
         }
@@ -349,7 +349,7 @@ impl<A: Replicated> Replica<A> {
     /// Where the node serves its metrics, if it does.
     pub fn metrics_address(&self) -> Option<SocketAddr> {
         cfg_select! {
-            feature = "monitoring" => self.node.home_of.as_ref()?.monitoring.as_ref()?.address(),
+            feature = "monitoring" => self.member.home_of.as_ref()?.monitoring.as_ref()?.address(),
             _ => None,
         }
     }
@@ -357,12 +357,12 @@ impl<A: Replicated> Replica<A> {
     /// The node below, for its status, metrics, snapshots and transfers of leadership. Bytes that are proposed there do
     /// not reach the application.
     pub fn raft(&self) -> &Raft {
-        &self.node.router.raft
+        &self.member.router.raft
     }
 
     /// The port from which requests are forwarded.
     pub(crate) fn forwarding_port(&self) -> Option<u16> {
-        self.node.router.forwarder.port()
+        self.member.router.forwarder.port()
     }
 }
 
@@ -393,7 +393,7 @@ impl<D: ConcurrentReads> Replica<OnDisk<D>> {
         &self,
         query: impl FnOnce(&D::Reader) -> T + Send + 'static,
     ) -> Result<T, ReplicaError> {
-        let end = self.node.router.begin(Repeat::Harmless).end;
-        self.node.shared.readers.clone().run(self.state.clone(), end, query).await
+        let end = self.member.router.begin(Repeat::Harmless).end;
+        self.member.shared.readers.clone().run(self.state.clone(), end, query).await
     }
 }

@@ -40,11 +40,11 @@ struct Request {
 }
 
 #[derive(Default)]
-pub(crate) struct Checksums(Arc<Mutex<Inner>>);
+pub(crate) struct Checksums(Arc<Mutex<ChecksumState>>);
 
 /// One checksum is computed in the background at a time, and only the newest request waits for its turn.
 #[derive(Default)]
-struct Inner {
+struct ChecksumState {
     mode: Mode,
     /// The last request that the node has applied.
     last: Option<Request>,
@@ -126,7 +126,7 @@ impl Checksums {
     }
 }
 
-impl Inner {
+impl ChecksumState {
     /// Notes the checksum at `index`, unless a later request has come meanwhile.
     fn finish(&mut self, index: LogIndex, value: Option<u64>) {
         if let Some(last) = self.last.as_mut().filter(|last| last.index == index) {
@@ -135,7 +135,7 @@ impl Inner {
     }
 }
 
-fn run(shared: &Mutex<Inner>) {
+fn run(shared: &Mutex<ChecksumState>) {
     raft_storage::background::yield_to_others();
     loop {
         let mut inner = shared.lock();

@@ -13,7 +13,7 @@ use raft_node_runtime::cluster::route::Repeat;
 use super::{TestCluster, TestError, Tested};
 use crate::ReplicaError;
 use crate::application::stamp;
-use crate::handle::{Node, Replica};
+use crate::handle::{Member, Replica};
 use crate::peers::route::catch_up;
 use crate::peers::timekeeper::{self, NoTick};
 use crate::state::clock::unix_nanos;
@@ -75,18 +75,18 @@ impl<A: Tested> TestCluster<A> {
     }
 
     /// The replicas of all groups, on all nodes that run.
-    fn replicas(&self) -> impl Iterator<Item = Arc<Node>> {
+    fn replicas(&self) -> impl Iterator<Item = Arc<Member>> {
         self.running.values().flat_map(|home| self.replicas_beside(home))
     }
 
     /// The `home` group, and the copies that run on its node.
-    fn replicas_beside(&self, home: &Replica<A::Home>) -> Vec<Arc<Node>> {
-        let copies = A::copies(&self.nodes[&home.id()]).into_iter().map(|copy| copy.node);
-        copies.filter(|copy| copy.router.raft.watch().has_changed().is_ok()).chain([home.node.clone()]).collect()
+    fn replicas_beside(&self, home: &Replica<A::Home>) -> Vec<Arc<Member>> {
+        let copies = A::copies(&self.nodes[&home.id()]).into_iter().map(|copy| copy.member);
+        copies.filter(|copy| copy.router.raft.watch().has_changed().is_ok()).chain([home.member.clone()]).collect()
     }
 
     /// Like [`leader`](Self::leader), for any group.
-    async fn leader_of(&self, group: GroupId) -> Result<Arc<Node>, TestError> {
+    async fn leader_of(&self, group: GroupId) -> Result<Arc<Member>, TestError> {
         loop {
             let copies = self.connected().flat_map(|home| self.replicas_beside(home));
             let copies: Vec<_> = copies.filter(|copy| copy.router.raft.group() == group).collect();

@@ -11,7 +11,7 @@ use std::iter::successors;
 
 use raft_core::{ENTRY_HEADER, Entries, LogId, LogIndex};
 
-/// Most sums in a [`Summary`], so that it fits into a packet.
+/// Most sums in a [`DigestSummary`], so that it fits into a packet.
 const MOST_SUMS: usize = 32;
 
 /// A digest at one entry. It is all that a restart needs.
@@ -41,24 +41,24 @@ pub(crate) struct Digest {
 /// What a replica tells the others: its sums at its last index, and at those that follow from clearing its lowest bits
 /// one by one. Two replicas then have an index in common that is about as far back as one lags behind the other.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Summary {
+pub(crate) struct DigestSummary {
     pub(crate) origin: LogIndex,
     /// Index and sum, the newest first.
     pub(crate) sums: Vec<(u64, u64)>,
 }
 
-impl Summary {
+impl DigestSummary {
     pub(crate) fn at(&self, index: u64) -> Option<u64> {
         self.sums.iter().find(|(at, _)| *at == index).map(|(_, sum)| *sum)
     }
 
     /// The newest index that both have, and what must be added to this sum there to get the `other`.
-    fn distance(&self, other: &Summary) -> Option<(LogIndex, u64)> {
+    fn distance(&self, other: &DigestSummary) -> Option<(LogIndex, u64)> {
         self.sums.iter().find_map(|&(index, sum)| Some((LogIndex(index), other.at(index)?.wrapping_sub(sum))))
     }
 
     /// The newest index at which the two can be compared, and whether they are equal there.
-    pub(crate) fn compare(&self, other: &Summary) -> Option<(LogIndex, bool)> {
+    pub(crate) fn compare(&self, other: &DigestSummary) -> Option<(LogIndex, bool)> {
         self.distance(other).filter(|_| self.origin == other.origin).map(|(index, distance)| (index, distance == 0))
     }
 }
@@ -90,16 +90,16 @@ impl Digest {
         }
     }
 
-    pub(crate) fn summary(&self) -> Summary {
+    pub(crate) fn summary(&self) -> DigestSummary {
         let indexes = successors(Some(self.now.last.index.0), |index| Some(index & index.wrapping_sub(1)));
         let known = indexes.take_while(|index| *index >= self.known_from.0.max(1)).take(MOST_SUMS);
         let sums = known.map(|index| (index, self.sums[index.trailing_zeros() as usize])).collect();
-        Summary { origin: self.now.origin, sums }
+        DigestSummary { origin: self.now.origin, sums }
     }
 
     /// Takes over the origin of a peer if that is older, trusting that both have had one history so far. Returns whether
     /// it did: that needs an index in common.
-    pub(crate) fn adopt(&mut self, peer: &Summary) -> bool {
+    pub(crate) fn adopt(&mut self, peer: &DigestSummary) -> bool {
         let Some((_, distance)) = self.summary().distance(peer).filter(|_| peer.origin < self.now.origin) else {
             return false;
         };

@@ -17,12 +17,12 @@ use super::commits::Commits;
 use super::handover::Handover;
 use super::held::Held;
 use super::log_budget::Charge;
-use super::ports::{Desk, GroupState, Outlets};
+use super::ports::{DriverPorts, GroupState, Outlets};
 use crate::base::defaults::STRICT_CATCH_UP_BELOW;
 use crate::base::error::{Fatal, SnapshotError};
 use crate::base::metrics::timings::Probe;
 use crate::base::requests::reply::Responder;
-use crate::base::requests::request::{Batch, Life, ReadRequest, Request, Stopped, refuse};
+use crate::base::requests::request::{Life, ReadRequest, Request, RequestBatch, Stopped, refuse};
 use crate::base::requests::state::RaftState;
 use crate::founding::binding::Binding;
 use crate::handle::Raft;
@@ -267,7 +267,7 @@ impl Group {
     }
 
     /// Takes in reads, unless too many wait already.
-    fn read(&mut self, reads: Batch<ReadRequest>) {
+    fn read(&mut self, reads: RequestBatch<ReadRequest>) {
         let queued = self.own.applier.waiting_reads();
         let has_room = queued + self.driver.waiting_reads() < MAX_WAITING_READS;
         // The usual batch goes on as a whole.
@@ -441,7 +441,7 @@ impl Group {
             self.progress.set_catching_up(is_catching_up);
         }
         // Some outputs make room for others: entries read back, for the next to be read.
-        while self.driver.turn(now, &mut Desk { node, own: &mut self.own }) {}
+        while self.driver.turn(now, &mut DriverPorts { node, own: &mut self.own }) {}
         let core = self.driver.core();
         self.probe.look(core, !self.driver.gathers());
         self.commits.look(core, &self.progress.latency, &node.commits);
@@ -482,7 +482,7 @@ impl Group {
         // takes no part.
         if self.driver.core().is_leader() {
             self.driver.wake_others(now);
-            self.driver.turn(now, &mut Desk { node, own: &mut self.own });
+            self.driver.turn(now, &mut DriverPorts { node, own: &mut self.own });
         }
     }
 
@@ -493,7 +493,7 @@ impl Group {
             tracing::error!(group = %group.name(), %error, "the group stops");
         }
         self.held.take().into_iter().for_each(refuse);
-        self.driver.stop(&mut Desk { node, own: &mut self.own });
+        self.driver.stop(&mut DriverPorts { node, own: &mut self.own });
         // Jobs in the outbox must reach the state machine before its end does.
         node.flush();
         node.incoming.remove(group);
@@ -515,7 +515,7 @@ impl Group {
         }
     }
 
-    fn desk<'a, T>(&'a mut self, node: &'a mut Outlets<T>) -> Desk<'a, T> {
-        Desk { node, own: &mut self.own }
+    fn desk<'a, T>(&'a mut self, node: &'a mut Outlets<T>) -> DriverPorts<'a, T> {
+        DriverPorts { node, own: &mut self.own }
     }
 }

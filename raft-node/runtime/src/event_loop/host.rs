@@ -28,7 +28,7 @@ use super::open::{Opened, Reservation, Tools};
 use super::ports::Outlets;
 use crate::base::error::{Fatal, GroupError};
 use crate::base::requests::request::{Life, Request, Stopped, refuse};
-use crate::peers::origin::Verdict;
+use crate::peers::origin::MessageVerdict;
 use crate::peers::roster::LocalMember;
 use crate::peers::status::{Advance, Participation, Reception, depends_on_others};
 use crate::snapshot::event::SnapshotEvent;
@@ -410,9 +410,9 @@ impl<T: Transport> Host<T> {
             }
             if roster.counts(id, &message, data_dir) {
                 match group.own.origin.judge(&mut message) {
-                    Verdict::Take => group.driver.step(now, Input::Message(message)),
-                    Verdict::Refuse(refusal) => transport.send(id, &mut vec![refusal]),
-                    Verdict::Refused => {}
+                    MessageVerdict::Take => group.driver.step(now, Input::Message(message)),
+                    MessageVerdict::Refuse(refusal) => transport.send(id, &mut vec![refusal]),
+                    MessageVerdict::Refused => {}
                 }
             } else {
                 roster.ignored(now, id, (message.from, data_dir), transport);

@@ -77,7 +77,7 @@ pub(crate) struct Tools {
     pub(crate) pool: Pool,
     /// See [`applier::max_inline_entries`].
     pub(crate) max_inline_entries: usize,
-    pub(crate) keeper: Sender<writers::Order>,
+    pub(crate) keeper: Sender<writers::SnapshotOrder>,
     pub(crate) incoming: Arc<Incoming>,
     pub(crate) requests: UnboundedSender<Asked>,
     pub(crate) address: Option<SocketAddr>,

@@ -8,7 +8,7 @@ use std::mem;
 use raft_core::Write;
 
 use crate::base::requests::request::Life;
-use crate::workers::pool::Batch;
+use crate::workers::pool::JobBatch;
 use crate::workers::writer::{Order, Scribe, Writes};
 
 /// With fewer groups in a round, everything leaves at once.
@@ -38,7 +38,7 @@ pub(crate) struct Outbox {
     /// Of the entries in `writes`.
     bytes: usize,
     /// `Some` while it is open.
-    batch: Option<Batch>,
+    batch: Option<JobBatch>,
 }
 
 impl Outbox {
@@ -49,7 +49,7 @@ impl Outbox {
     /// Collects from now on, if the `groups` that get a turn in this round are many.
     pub(crate) fn open(&mut self, groups: usize) {
         if groups >= MANY_GROUPS {
-            self.batch.get_or_insert_with(Batch::new);
+            self.batch.get_or_insert_with(JobBatch::new);
         }
     }
 
@@ -71,7 +71,7 @@ impl Outbox {
     }
 
     /// Where jobs and callers wait; `None` if they do not.
-    pub(crate) fn batch(&mut self) -> Option<&mut Batch> {
+    pub(crate) fn batch(&mut self) -> Option<&mut JobBatch> {
         self.batch.as_mut()
     }
 

@@ -87,12 +87,12 @@ pub(crate) struct GroupState {
 }
 
 /// The ports of one group's driver: the node's shared parts, and the group's own.
-pub(crate) struct Desk<'a, T> {
+pub(crate) struct DriverPorts<'a, T> {
     pub(crate) node: &'a mut Outlets<T>,
     pub(crate) own: &'a mut GroupState,
 }
 
-impl<T> Desk<'_, T> {
+impl<T> DriverPorts<'_, T> {
     /// Gives the state machine a task for a snapshot.
     pub(crate) fn order(&mut self, task: Option<Task>) {
         if let Some(task) = task
@@ -103,7 +103,7 @@ impl<T> Desk<'_, T> {
     }
 }
 
-impl<T: Transport> Ports for Desk<'_, T> {
+impl<T: Transport> Ports for DriverPorts<'_, T> {
     type Proposer = Responder;
     type Reader = ReadRequest;
 

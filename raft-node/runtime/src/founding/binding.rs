@@ -11,7 +11,7 @@ use raft_net::founding::{Answer, FoundingId, Foundings, Stated};
 
 use super::judge::Judge;
 use super::record::Record;
-use super::rules::{self, Evidence, Log, Place, Stop};
+use super::rules::{self, Evidence, KnownAddress, Log, Stop};
 use crate::base::error::StartError;
 use crate::peers::admission::Doorkeeper;
 use crate::peers::beginning::Beginning;
@@ -23,7 +23,7 @@ use crate::workers::writer::Order;
 const SAVES_AGAIN_AFTER: Duration = Duration::from_secs(1);
 
 /// What a [`Binding`] needs of its node.
-pub(crate) struct Parts {
+pub(crate) struct BindingParts {
     pub(crate) dir: PathBuf,
     /// The random number of the log.
     pub(crate) data_dir: u128,
@@ -57,8 +57,8 @@ pub(crate) struct Binding {
 
 impl Binding {
     /// For a `core` that has just been recovered, before the transport has let any peer in.
-    pub(crate) fn open(parts: Parts, core: &Core) -> Result<Self, StartError> {
-        let Parts { dir, data_dir, transport, doorkeeper, writer } = parts;
+    pub(crate) fn open(parts: BindingParts, core: &Core) -> Result<Self, StartError> {
+        let BindingParts { dir, data_dir, transport, doorkeeper, writer } = parts;
         let stored = Record::read(&dir).map_err(|error| StartError::data_dir(&dir, error))?;
         let is_founder = core.config().identity == 0;
         let mut record =
@@ -235,7 +235,7 @@ impl Binding {
         }
         // The entry of the settled membership may have been compacted, but the commit index never is.
         let committed = core.membership_at(core.membership_settled().max(core.commit_index()));
-        let place = Place {
+        let place = KnownAddress {
             is_committed: has_address(core.membership().1) && committed.is_some_and(has_address),
             is_admitted,
             has_caught_up: core.leader().map(|_| has_caught_up(core)),

@@ -29,14 +29,14 @@ use crate::workers::inbox::{Inbox, News};
 const INTERVAL: Duration = Duration::from_secs(1);
 /// Shortest time between two rounds.
 const PAUSE: Duration = Duration::from_millis(100);
-/// Topic of the [`Report`]s.
+/// Topic of the [`FoundingReport`]s.
 const TOPIC: u8 = b'f';
 /// How long a restored node that stops tells its peers so. They look once in each round.
 const ANNOUNCED_FOR: Duration = Duration::from_millis(1500);
 
 /// What a node tells its peers in each round.
 #[derive(Debug, Serialize, Deserialize)]
-struct Report {
+struct FoundingReport {
     served_millis: u64,
     /// See [`Judge::original`].
     original: Option<NodeId>,
@@ -98,13 +98,13 @@ impl Inquiries {
 
     /// Sends this node's report, and takes in those of its peers. Returns whether a peer is connected.
     fn exchange_reports(&self, seniority: &mut Seniority) -> bool {
-        let own = Report {
+        let own = FoundingReport {
             served_millis: seniority.served().as_millis() as u64,
             original: self.judge.original.get().copied(),
         };
         // Writing to memory does not fail.
         let peers = self.reports.on_topic(TOPIC).exchange(&postcard::to_vec(&own).unwrap_or_default().into());
-        let reports: Vec<Report> =
+        let reports: Vec<FoundingReport> =
             peers.values().flatten().filter_map(|bytes| postcard::from_bytes(bytes).ok()).collect();
         let longest = reports.iter().map(|report| report.served_millis).max().unwrap_or(0);
         seniority.observe(Instant::now(), *self.judge.led_since.lock(), Duration::from_millis(longest));

@@ -198,7 +198,7 @@ pub(crate) fn kept_out_by(answers: &BTreeMap<NodeId, Answer>, is_admitted: bool)
 
 /// What a member knows of an address at which a node has answered it.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Place {
+pub(crate) struct KnownAddress {
     /// It is a member's address, both in the newest membership and in the newest one that is committed.
     pub(crate) is_committed: bool,
     /// The member was [admitted] there.
@@ -223,7 +223,7 @@ pub(crate) enum Stop {
 ///
 /// A copy that was recovered at another address stops nobody. So a node that may have missed a member's move first has
 /// time to hear of that. It acknowledges nothing meanwhile.
-pub(crate) fn stops_for_recovery(answer: Answer, place: Place) -> Option<Stop> {
+pub(crate) fn stops_for_recovery(answer: Answer, place: KnownAddress) -> Option<Stop> {
     if !(answer.was_recovered && place.is_committed && place.is_admitted) {
         return None;
     }

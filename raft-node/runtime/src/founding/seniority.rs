@@ -19,13 +19,13 @@ const REPORTED_WITHIN: Duration = Duration::from_secs(2);
 pub(crate) struct Seniority {
     started: Instant,
     last_observed: Instant,
-    service: Option<Service>,
+    service: Option<Tenure>,
     has_leader: bool,
 }
 
 /// A time in which the node has had a leader, apart from elections.
 #[derive(Clone, Copy, Debug)]
-struct Service {
+struct Tenure {
     first_led: Instant,
     last_led: Instant,
     /// For how long the cluster had been serving at `last_led`.
@@ -45,7 +45,7 @@ impl Seniority {
         let Some(since) = led_since else { return };
         // A process that was paused has not seen whether it had a leader.
         let since = if was_paused || was_interrupted { now } else { since };
-        let service = self.service.get_or_insert(Service { first_led: since, last_led: since, served: Duration::ZERO });
+        let service = self.service.get_or_insert(Tenure { first_led: since, last_led: since, served: Duration::ZERO });
         service.served = service.served.saturating_add(now - service.last_led).max(reported);
         service.last_led = now;
     }

@@ -12,7 +12,7 @@ use bytes::Bytes;
 use raft_core::{LogIndex, Membership, NodeId};
 use raft_net::Reports;
 
-use crate::base::digest::Summary;
+use crate::base::digest::DigestSummary;
 use crate::base::error::Fatal;
 use crate::base::files::divergence::announced;
 use crate::base::metrics::checks::Checks;
@@ -31,17 +31,17 @@ const SAVE_AFTER: Duration = Duration::from_millis(300);
 
 /// What a node tells the others.
 #[derive(Clone, Debug, PartialEq, Eq)]
-struct Report {
+struct DigestReport {
     identity: u64,
-    summary: Summary,
+    summary: DigestSummary,
 }
 
 /// The members that are connected, each with its report if it has sent one.
-type Peers = BTreeMap<NodeId, Option<Report>>;
+type PeerReports = BTreeMap<NodeId, Option<DigestReport>>;
 
-impl Report {
+impl DigestReport {
     fn encode(&self) -> Bytes {
-        let Report { identity, summary: Summary { origin, sums } } = self;
+        let DigestReport { identity, summary: DigestSummary { origin, sums } } = self;
         // Numbers can always be encoded.
         postcard::to_vec(&(identity, origin.0, sums)).unwrap_or_default().into()
     }
@@ -49,27 +49,27 @@ impl Report {
     /// Later versions may append fields.
     fn decode(bytes: &[u8]) -> Option<Self> {
         let (identity, origin, sums) = postcard::from_bytes(bytes).ok()?;
-        Some(Report { identity, summary: Summary { origin: LogIndex(origin), sums } })
+        Some(DigestReport { identity, summary: DigestSummary { origin: LogIndex(origin), sums } })
     }
 }
 
 /// The report that was sent last, and to whom.
 #[derive(Default)]
-struct Sent {
+struct SentReport {
     report: Bytes,
     to: Vec<NodeId>,
     at: Option<Instant>,
 }
 
-impl Sent {
+impl SentReport {
     /// Whether the `report` has to be sent now. Then it counts as sent.
-    fn renew(&mut self, report: &Bytes, peers: &Peers, now: Instant) -> bool {
+    fn renew(&mut self, report: &Bytes, peers: &PeerReports, now: Instant) -> bool {
         // A peer without a report has a new connection, on which it has not got ours either.
         let is_known = self.report == *report && self.to.iter().eq(peers.keys()) && peers.values().all(Option::is_some);
         if is_known && self.at.is_some_and(|at| now < at + REPEAT_AFTER) {
             return false;
         }
-        *self = Sent { report: report.clone(), to: peers.keys().copied().collect(), at: Some(now) };
+        *self = SentReport { report: report.clone(), to: peers.keys().copied().collect(), at: Some(now) };
         true
     }
 }
@@ -88,7 +88,7 @@ pub(super) fn spawn(raft: Raft, file: Arc<DigestFile>, reports: &Reports, inbox:
 fn run(raft: &Raft, file: &DigestFile, reports: &Reports, timer: &Timer) -> Option<Fatal> {
     let (id, watched) = (raft.id(), raft.watch());
     let mut saved_at = Instant::now();
-    let mut sent = Sent::default();
+    let mut sent = SentReport::default();
     loop {
         if saved_at.elapsed() >= SAVE_AFTER {
             saved_at = Instant::now();
@@ -96,7 +96,7 @@ fn run(raft: &Raft, file: &DigestFile, reports: &Reports, timer: &Timer) -> Opti
         }
         watched.has_changed().ok()?;
         let state = watched.borrow().clone();
-        let own = Report { identity: state.identity, summary: file.digest.lock().summary() };
+        let own = DigestReport { identity: state.identity, summary: file.digest.lock().summary() };
         let peers = members(&state.membership, reports.received());
         let encoded = own.encode();
         if sent.renew(&encoded, &peers, Instant::now()) {
@@ -124,27 +124,38 @@ fn run(raft: &Raft, file: &DigestFile, reports: &Reports, timer: &Timer) -> Opti
     }
 }
 
-fn report_of(peers: &Peers, id: NodeId) -> Option<&Report> {
+fn report_of(peers: &PeerReports, id: NodeId) -> Option<&DigestReport> {
     peers.get(&id)?.as_ref()
 }
 
 /// Leaves out nodes that are no members: after a recovery they do have another history.
-fn members(membership: &Membership, connected: BTreeMap<NodeId, Option<Bytes>>) -> Peers {
-    let decoded = connected.into_iter().map(|(id, bytes)| (id, bytes.and_then(|bytes| Report::decode(&bytes))));
+fn members(membership: &Membership, connected: BTreeMap<NodeId, Option<Bytes>>) -> PeerReports {
+    let decoded = connected.into_iter().map(|(id, bytes)| (id, bytes.and_then(|bytes| DigestReport::decode(&bytes))));
     // A member may have been added without its identity.
-    let is_it = |id: NodeId, report: &Report| [0, report.identity].contains(&membership.identity(id));
+    let is_it = |id: NodeId, report: &DigestReport| [0, report.identity].contains(&membership.identity(id));
     decoded.filter(|(id, report)| membership.contains(*id) && report.as_ref().is_none_or(|it| is_it(*id, it))).collect()
 }
 
 /// Takes the word of members that have `stopped` because they differ from this node.
-fn note_stopped(stopped: BTreeMap<NodeId, LogIndex>, peers: &Peers, membership: &Membership, into: &mut Differing) {
+fn note_stopped(
+    stopped: BTreeMap<NodeId, LogIndex>,
+    peers: &PeerReports,
+    membership: &Membership,
+    into: &mut Differing,
+) {
     for (id, index) in stopped.into_iter().filter(|(id, _)| peers.contains_key(id)) {
         into.entry(id).or_insert((membership.identity(id), index));
     }
 }
 
 /// Brings `differing` and `checks` up to date.
-fn note(own: &Summary, peers: &Peers, membership: &Membership, differing: &mut Differing, checks: &mut Checks) {
+fn note(
+    own: &DigestSummary,
+    peers: &PeerReports,
+    membership: &Membership,
+    differing: &mut Differing,
+    checks: &mut Checks,
+) {
     differing.retain(|id, (identity, _)| membership.contains(*id) && membership.identity(*id) == *identity);
     let comparable = |id: &NodeId| report_of(peers, *id).map(|it| &it.summary).filter(|it| it.origin == own.origin);
     for (id, (index, is_equal)) in peers.keys().filter_map(|id| Some((*id, own.compare(comparable(id)?)?))) {
@@ -168,21 +179,27 @@ fn note(own: &Summary, peers: &Peers, membership: &Membership, differing: &mut D
 ///
 /// Whoever adopts a digest vouches for it from then on. So a follower trusts only its leader, from which it has its
 /// state. A leader trusts its followers only if all voters are there, and none contradicts another.
-fn to_adopt<'a>(own: NodeId, leader: Option<NodeId>, membership: &Membership, peers: &'a Peers) -> Option<&'a Summary> {
+fn to_adopt<'a>(
+    own: NodeId,
+    leader: Option<NodeId>,
+    membership: &Membership,
+    peers: &'a PeerReports,
+) -> Option<&'a DigestSummary> {
     if leader != Some(own) {
         return report_of(peers, leader?).map(|report| &report.summary);
     }
     let all = || peers.values().flatten().map(|report| &report.summary);
     let oldest = all().min_by_key(|summary| summary.origin)?;
     let are_there = membership.voters().iter().all(|id| *id == own || peers.contains_key(id));
-    let agrees = |other: &Summary| other.origin != oldest.origin || matches!(oldest.compare(other), Some((_, true)));
+    let agrees =
+        |other: &DigestSummary| other.origin != oldest.origin || matches!(oldest.compare(other), Some((_, true)));
     // A peer that has only just connected may yet contradict the others.
     let have_reported = peers.values().all(Option::is_some);
     (are_there && have_reported && all().all(agrees)).then_some(oldest)
 }
 
 /// A majority of the voters that has one digest at some index where this node has another, and that index.
-fn outvoted(own: &Summary, peers: &Peers, membership: &Membership) -> Option<(Vec<NodeId>, LogIndex)> {
+fn outvoted(own: &DigestSummary, peers: &PeerReports, membership: &Membership) -> Option<(Vec<NodeId>, LogIndex)> {
     let is_majority =
         |nodes: &[NodeId], of: &[NodeId]| of.iter().filter(|id| nodes.contains(id)).count() > of.len() / 2;
     own.sums.iter().find_map(|&(index, sum)| {
@@ -209,7 +226,7 @@ mod tests {
     use crate::base::digest::tests::digest;
 
     /// A digest up to entry 100, with this origin and another entry at `odd`.
-    fn summary(origin: u64, odd: u64) -> Summary {
+    fn summary(origin: u64, odd: u64) -> DigestSummary {
         digest(origin, 100, odd).summary()
     }
 
@@ -218,8 +235,8 @@ mod tests {
     }
 
     /// Nodes from 2 on, each with the arguments of [`summary`], or without a report.
-    fn peers(membership: &Membership, all: &[Option<(u64, u64)>]) -> Peers {
-        let report = |(origin, odd)| Report { identity: 0, summary: summary(origin, odd) }.encode();
+    fn peers(membership: &Membership, all: &[Option<(u64, u64)>]) -> PeerReports {
+        let report = |(origin, odd)| DigestReport { identity: 0, summary: summary(origin, odd) }.encode();
         members(membership, (2..).map(NodeId).zip(all.iter().map(|it| it.map(report))).collect())
     }
 
@@ -239,7 +256,7 @@ mod tests {
     #[test]
     fn a_peer_differs_until_it_is_replaced_and_one_without_a_digest_never_does() {
         let (mut differing, mut checks, three) = (Differing::new(), Checks::default(), voters(3));
-        let mut look = |own: Summary, membership: &Membership, all: &[_]| {
+        let mut look = |own: DigestSummary, membership: &Membership, all: &[_]| {
             note(&own, &peers(membership, all), membership, &mut differing, &mut checks);
             let ids = |ids: Vec<&NodeId>| ids.iter().map(|id| id.0).collect::<Vec<_>>();
             [checks.equal.keys().collect(), checks.differing.keys().collect(), checks.uncompared.iter().collect()]
@@ -281,11 +298,12 @@ mod tests {
 
     #[test]
     fn a_report_is_sent_when_somebody_may_lack_it() {
-        let (mut sent, begin) = (Sent::default(), Instant::now());
-        let theirs = || Some(Report { identity: 0, summary: Summary { origin: LogIndex(0), sums: Vec::new() } });
-        let one = Peers::from([(NodeId(2), theirs())]);
-        let two = Peers::from([(NodeId(2), theirs()), (NodeId(3), theirs())]);
-        let reconnected = Peers::from([(NodeId(2), theirs()), (NodeId(3), None)]);
+        let (mut sent, begin) = (SentReport::default(), Instant::now());
+        let theirs =
+            || Some(DigestReport { identity: 0, summary: DigestSummary { origin: LogIndex(0), sums: Vec::new() } });
+        let one = PeerReports::from([(NodeId(2), theirs())]);
+        let two = PeerReports::from([(NodeId(2), theirs()), (NodeId(3), theirs())]);
+        let reconnected = PeerReports::from([(NodeId(2), theirs()), (NodeId(3), None)]);
         for (millis, report, peers, is_sent) in [
             (0, "a", &one, true),
             (800, "a", &one, false),

@@ -64,7 +64,7 @@ impl Home {
 fn bind(tools: &Tools, home: &mut Opened) -> Result<Option<Inquiries>, StartError> {
     let (Some(dir), Some(reports)) = (&tools.data_dir, &tools.reports) else { return Ok(None) };
     let group = &mut home.group;
-    let parts = binding::Parts {
+    let parts = binding::BindingParts {
         dir: dir.clone(),
         data_dir: tools.incarnation,
         transport: reports.foundings(),

@@ -35,7 +35,7 @@ const INBOUND_QUEUE: usize = 1024;
 pub(super) const CLIENT_QUEUE: usize = 64;
 
 /// Makes the node's handle, on its thread, and opens its home group.
-pub(super) type Begin<T> = Box<dyn FnOnce(&mut Host<T>, Ends) -> Result<Node, StartError> + Send>;
+pub(super) type MakeHandle<T> = Box<dyn FnOnce(&mut Host<T>, Ends) -> Result<Node, StartError> + Send>;
 
 /// Serves the clients of a node.
 pub(crate) type ClientService =
@@ -199,7 +199,7 @@ fn members_on_disk(storage: &mut Store) -> Result<(BTreeMap<GroupId, Vec<NodeId>
 /// Starts a node on a thread of its own. Without a `service`, also returns the connections that arrive at its port.
 pub(crate) async fn launch<S: Storage, T: Transport + Send + 'static>(
     (site, open): Prepared<S, T>,
-    begin: Begin<T>,
+    begin: MakeHandle<T>,
     service: Option<ClientService>,
 ) -> Result<(Node, Option<mpsc::Receiver<ClientConnection>>), StartError> {
     let (ready, started) = oneshot::channel();
@@ -253,7 +253,7 @@ pub(crate) async fn launch<S: Storage, T: Transport + Send + 'static>(
 /// Starts a node as a task of this runtime.
 pub(crate) async fn launch_here<S: Storage, T: Transport + Send + 'static>(
     (site, open): Prepared<S, T>,
-    begin: Begin<T>,
+    begin: MakeHandle<T>,
 ) -> Result<Node, StartError> {
     // This may wait for a disk.
     let wiring = tokio::task::spawn_blocking(move || wire(site, open()?, begin));

@@ -350,7 +350,7 @@ impl<M: StateMachine> Builder<M> {
             restored,
             noted: digest_file::stored_applied(&data_dir, storage.incarnation()),
         };
-        let shortfall::Beginning { applied, restored, skips_to, shortfall } = files.beginning(if_gap);
+        let shortfall::RecoveryStart { applied, restored, skips_to, shortfall } = files.beginning(if_gap);
         let recovered = log.into_recovered(founders, applied, restored);
         let status = Core::new(config.clone(), recovered.clone(), Instant(0))?.status();
         let known = status.membership.info(config.id);

@@ -8,7 +8,7 @@ use raft_core::{GroupId, LogId, LogIndex, SnapshotMeta, Term};
 use raft_node_api::StateMachine;
 
 use super::backup::Backup;
-use super::stopped::{Prepared, apply_up_to, cut, prepare};
+use super::stopped::{StoppedGroup, apply_up_to, cut, prepare};
 use crate::base::error::{GroupError, SnapshotFileError, StartError};
 use crate::base::raise::{self, Raise};
 use crate::event_loop::open::{self, Tools};
@@ -90,7 +90,7 @@ fn restore(tools: &Tools, new: GroupId, backup: &Path) -> Result<Backup, StartEr
 }
 
 fn recover<M: StateMachine>(tools: &Tools, old: GroupId, mut machine: M, new: GroupId) -> Result<Backup, GroupError> {
-    let Prepared { status, .. } = prepare(tools, old, &mut machine)?;
+    let StoppedGroup { status, .. } = prepare(tools, old, &mut machine)?;
     let last = status.last_log;
     apply_up_to(tools, old, &mut machine, last.index)?;
     let cut = cut(&mut machine)?;

@@ -59,7 +59,7 @@ pub(super) enum IfGap {
 }
 
 /// Where a recovery begins.
-pub(super) struct Beginning {
+pub(super) struct RecoveryStart {
     pub(super) applied: LogIndex,
     pub(super) restored: Option<SnapshotMeta>,
     /// The end of the log, if the state machine is yet to skip there.
@@ -68,7 +68,7 @@ pub(super) struct Beginning {
 }
 
 impl Files<'_> {
-    pub(super) fn beginning(self, if_gap: IfGap) -> Beginning {
+    pub(super) fn beginning(self, if_gap: IfGap) -> RecoveryStart {
         let Files { log, applied, .. } = self;
         // An entry of an earlier term than the log's last one may have been given up by an earlier recovery.
         let noted = self.noted.filter(|noted| noted.term >= log.last().term).map(|noted| noted.index);
@@ -77,14 +77,14 @@ impl Files<'_> {
             let had_applied = noted.max(Some(log.log_start.index));
             let shortfall = Some(Shortfall { last_index: applied, had_applied, has_gap: true });
             let skips_to = Some(self.end_of_log());
-            return Beginning { applied: log.last_index, restored: self.restored, skips_to, shortfall };
+            return RecoveryStart { applied: log.last_index, restored: self.restored, skips_to, shortfall };
         }
         let beyond = self.state_beyond_log();
         let last_index = log.last_index.max(applied);
         let had_applied = noted.filter(|noted| *noted > last_index);
         let is_short = self.is_log_short || beyond.is_some() || had_applied.is_some();
         let shortfall = is_short.then_some(Shortfall { last_index, had_applied, has_gap: false });
-        Beginning { applied, restored: beyond.or(self.restored), skips_to: None, shortfall }
+        RecoveryStart { applied, restored: beyond.or(self.restored), skips_to: None, shortfall }
     }
 
     /// For a state machine that was copied later than the log: where the log is to begin instead, as if the machine had

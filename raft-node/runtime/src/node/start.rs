@@ -11,7 +11,7 @@ use tokio::sync::{Semaphore, mpsc};
 use tokio_util::task::TaskTracker;
 
 use super::home::{Home, OpenMachine};
-use super::launch::{self, Begin, CLIENT_QUEUE, ClientService, Prepared};
+use super::launch::{self, CLIENT_QUEUE, ClientService, MakeHandle, Prepared};
 use super::scrub;
 use super::settings::NodeSettings;
 use crate::base::error::StartError;
@@ -50,7 +50,7 @@ impl NodeSettings {
         storage: S,
         transport: T,
         network: mpsc::Receiver<Inbound>,
-    ) -> Result<(Prepared<S, T>, Begin<T>), StartError> {
+    ) -> Result<(Prepared<S, T>, MakeHandle<T>), StartError> {
         let begin = self.begin(home)?;
         if clients.is_some() {
             return Err(StartError::NoClients);
@@ -59,7 +59,7 @@ impl NodeSettings {
     }
 
     /// Also raises the network's limits to what the home group needs, and other groups with default settings.
-    pub(super) fn begin<T: Transport>(&mut self, home: Option<OpenMachine>) -> Result<Begin<T>, StartError> {
+    pub(super) fn begin<T: Transport>(&mut self, home: Option<OpenMachine>) -> Result<MakeHandle<T>, StartError> {
         let id = self.identity()?.node;
         if home.is_none() && self.scrub_rate > 0 {
             return Err(StartError::Setting("`scrub` needs a `home_group`".to_owned()));

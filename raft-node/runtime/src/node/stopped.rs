@@ -59,7 +59,7 @@ impl Node {
     ) -> Result<Backup, GroupError> {
         let to = to.to_owned();
         self.with_closed(vec![group], move |tools| {
-            let Prepared { status, applied } = prepare(tools, group, &mut machine)?;
+            let StoppedGroup { status, applied } = prepare(tools, group, &mut machine)?;
             let last = status.last_log;
             let whole = if machine.durable().is_some() && applied.last.index < last.index {
                 copy_state(tools, &mut machine, &applied, &mut scratch)?;
@@ -78,14 +78,18 @@ impl Node {
 }
 
 /// A stopped group whose state machine can go on with the log.
-pub(super) struct Prepared {
+pub(super) struct StoppedGroup {
     pub(super) status: Status,
     /// The last entry that the machine has, and the members at that entry.
     applied: SnapshotMeta,
 }
 
 /// Restores the `machine` from the snapshot of the `group`, if it needs that. It gets only committed entries.
-pub(super) fn prepare(tools: &Tools, group: GroupId, machine: &mut impl StateMachine) -> Result<Prepared, GroupError> {
+pub(super) fn prepare(
+    tools: &Tools,
+    group: GroupId,
+    machine: &mut impl StateMachine,
+) -> Result<StoppedGroup, GroupError> {
     let Found { log, founders, .. } = tools.chore(group, Chore::Inspect)?;
     if log.last_index == LogIndex::ZERO {
         return Err(GroupError::Unknown { group });
@@ -97,7 +101,7 @@ pub(super) fn prepare(tools: &Tools, group: GroupId, machine: &mut impl StateMac
     let recovered = log.into_recovered(founders, machine.applied(), restored);
     // The core checks the state against the log, and finds where both together end.
     let status = Core::new(Config::new(tools.id, 0), recovered, tools.now()).map_err(StartError::from)?.status();
-    Ok(Prepared { status, applied })
+    Ok(StoppedGroup { status, applied })
 }
 
 pub(super) fn cut(machine: &mut impl StateMachine) -> Result<Box<dyn Cut>, StartError> {

@@ -42,11 +42,11 @@ const GREETS_AGAIN_WITHIN: Duration = Duration::from_mins(10);
 /// Only the log's writer touches the disk, and only the [`check`](Self::check) waits for it, without the lock.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Doorkeeper {
-    /// Counts the changes to `State::present`, `State::newcomers` and `State::records`. Raised with the lock held.
+    /// Counts the changes to `DoorkeeperState::present`, `DoorkeeperState::newcomers` and `DoorkeeperState::records`. Raised with the lock held.
     version: Arc<AtomicU64>,
     /// This clone's own copy, by which nearly all messages are judged without the lock.
     trusted: Trusted,
-    state: Arc<Mutex<State>>,
+    state: Arc<Mutex<DoorkeeperState>>,
 }
 
 /// Id and data directory of a node that has sent a message.
@@ -69,7 +69,7 @@ impl Trusted {
 }
 
 #[derive(Debug, Default)]
-struct State {
+struct DoorkeeperState {
     /// `None` with a storage and a transport of the user's.
     records: Option<Records>,
     /// This node, and the identity of its data directory.
@@ -77,7 +77,7 @@ struct State {
     /// The identities that open groups have for each member, each with the number of these groups. Identity 0 is a
     /// founder's as long as the log does not have its real one.
     named: BTreeMap<NodeId, BTreeMap<u64, usize>>,
-    groups: HashMap<GroupId, Known>,
+    groups: HashMap<GroupId, LoggedMembers>,
     /// Whether the first group is a home group, which has every node as a member.
     has_home: bool,
     /// The identities of founders that the program has named for open groups. They need no record.
@@ -136,7 +136,7 @@ impl Records {
 
 /// What the log of an open group says about the members.
 #[derive(Debug, Default)]
-struct Known {
+struct LoggedMembers {
     /// Up to this log index, the membership in the log is known to be right
     /// ([`settled`](raft_core::Raft::membership_settled)).
     at: LogIndex,
@@ -150,7 +150,7 @@ impl Doorkeeper {
     pub(crate) fn new(known: KnownPeers, dormant: BTreeMap<GroupId, Vec<NodeId>>) -> Self {
         let data_dirs = known.all().into_iter().map(|(id, data_dir)| (id, (data_dir, 0))).collect();
         let records = Some(Records { disk: known, writer: Weak::new(), data_dirs, ordered: 0, durable: 0 });
-        let state = Arc::new(Mutex::new(State { records, dormant, ..State::default() }));
+        let state = Arc::new(Mutex::new(DoorkeeperState { records, dormant, ..DoorkeeperState::default() }));
         Doorkeeper { state, ..Doorkeeper::default() }
     }
 
@@ -232,7 +232,7 @@ impl Doorkeeper {
         let members: Vec<_> = membership.members().into_iter().map(|id| (id, identity(id))).collect();
         let mut in_doubt: Vec<NodeId> = members.iter().map(|(id, _)| *id).filter(|id| state.is_unused(*id)).collect();
         let has_joined = state.own.is_some_and(|(own, identity)| membership.identity(own) == identity);
-        let before = state.groups.insert(group, Known { at, members: members.clone(), has_joined });
+        let before = state.groups.insert(group, LoggedMembers { at, members: members.clone(), has_joined });
         let opened = before.is_none();
         for (id, identity) in &members {
             *state.named.entry(*id).or_default().entry(*identity).or_default() += 1;
@@ -359,7 +359,7 @@ impl Doorkeeper {
         due
     }
 
-    fn note(&self, state: &mut State, peer: NodeId, is_meant: bool) {
+    fn note(&self, state: &mut DoorkeeperState, peer: NodeId, is_meant: bool) {
         if is_meant {
             state.greet_again.remove(&peer);
         }
@@ -372,7 +372,7 @@ impl Doorkeeper {
     /// The group was closed; it stays on the disk.
     pub(crate) fn leave(&self, group: GroupId) {
         let mut state = self.lock();
-        let Known { members, .. } = state.groups.remove(&group).unwrap_or_default();
+        let LoggedMembers { members, .. } = state.groups.remove(&group).unwrap_or_default();
         state.founder_disks.remove(&group);
         state.dormant.insert(group, members.iter().map(|(id, _)| *id).collect());
         state.forget_naming(&members);
@@ -392,7 +392,7 @@ impl Doorkeeper {
     }
 
     /// Returns `true` for a peer with the right identity in every open group, `false` for a newcomer. Refuses others.
-    fn judge(&self, state: &mut State, peer: NodeId, incarnation: &Incarnation) -> Result<bool, Unwelcome> {
+    fn judge(&self, state: &mut DoorkeeperState, peer: NodeId, incarnation: &Incarnation) -> Result<bool, Unwelcome> {
         if state.is_unused(peer) {
             // A record would be held against the next node with this id.
             return Ok(true);
@@ -417,7 +417,7 @@ impl Doorkeeper {
 
     /// Whether a data directory has this identity. With identity 0 it must be the one on record for the peer; if there
     /// is none, this one is recorded. The record [may not be durable](Records::is_pending) yet.
-    fn is(&self, state: &mut State, peer: NodeId, identity: u64, data_dir: u128) -> bool {
+    fn is(&self, state: &mut DoorkeeperState, peer: NodeId, identity: u64, data_dir: u128) -> bool {
         if identity != 0 {
             return identity == identity_of(data_dir);
         }
@@ -442,7 +442,7 @@ impl Doorkeeper {
         true
     }
 
-    fn lock(&self) -> MutexGuard<'_, State> {
+    fn lock(&self) -> MutexGuard<'_, DoorkeeperState> {
         self.state.lock()
     }
 }
@@ -458,7 +458,7 @@ enum Recognition {
     Nobody,
 }
 
-impl State {
+impl DoorkeeperState {
     fn is_pending(&self, peer: NodeId) -> bool {
         self.records.as_ref().is_some_and(|records| records.is_pending(peer))
     }

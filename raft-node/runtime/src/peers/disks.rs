@@ -20,12 +20,12 @@ pub(crate) struct Disks {
     own_identity: Option<u64>,
     /// Whether the transport has passed on a data directory. If it never does, no identity is written into a log.
     are_passed_on: bool,
-    groups: foldhash::HashMap<GroupId, BTreeMap<NodeId, Disk>>,
+    groups: foldhash::HashMap<GroupId, BTreeMap<NodeId, MemberDisk>>,
 }
 
 /// What a group knows of the data directory of one member.
 #[derive(Debug)]
-struct Disk {
+struct MemberDisk {
     /// The member's identity: the one in the log, or else the first that was seen; 0 if there is neither.
     identity: u64,
     /// Whether a message has arrived with that identity.
@@ -60,8 +60,8 @@ impl Disks {
             let has_own_format = member::is_in_own_format(&membership.info(id));
             let identity = if has_own_format { member::identity(membership, id) } else { membership.identity(id) };
             let known = before.remove(&id).filter(|known| identity == 0 || identity == known.identity);
-            let new = Disk { identity, is_met: false, has_own_format, reported: 0 };
-            (id, Disk { has_own_format, ..known.unwrap_or(new) })
+            let new = MemberDisk { identity, is_met: false, has_own_format, reported: 0 };
+            (id, MemberDisk { has_own_format, ..known.unwrap_or(new) })
         };
         self.groups.insert(group, membership.members().into_iter().map(disk).collect());
     }
@@ -131,7 +131,7 @@ impl Disks {
         counts
     }
 
-    fn disk(&mut self, group: GroupId, id: NodeId) -> Option<&mut Disk> {
+    fn disk(&mut self, group: GroupId, id: NodeId) -> Option<&mut MemberDisk> {
         self.groups.get_mut(&group)?.get_mut(&id)
     }
 }

@@ -30,7 +30,7 @@ const REFUSAL: u64 = u64::MAX;
 
 /// What becomes of a message that has arrived.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) enum Verdict {
+pub(crate) enum MessageVerdict {
     /// The core gets it.
     Take,
     /// It is from a leader of another group, which gets this answer.
@@ -113,28 +113,28 @@ impl Origin {
     }
 
     /// Judges a message that has arrived, and removes the mark that a reply echoes.
-    pub(crate) fn judge(&mut self, message: &mut Envelope) -> Verdict {
+    pub(crate) fn judge(&mut self, message: &mut Envelope) -> MessageVerdict {
         let from = message.from;
         if let Some(epoch) = leaders_epoch(&message.body) {
             if !self.is_apart(from, epoch & CHECKSUM) {
-                return Verdict::Take;
+                return MessageVerdict::Take;
             }
             self.note_apart(from);
-            return Verdict::Refuse(refusal_of(message));
+            return MessageVerdict::Refuse(refusal_of(message));
         }
         let epoch = match &mut message.body {
             Message::AppendAck(ack) => &mut ack.epoch,
             Message::AppendReject(reject) => &mut reject.epoch,
             Message::HeartbeatReply(reply) => &mut reply.epoch,
-            _ => return Verdict::Take,
+            _ => return MessageVerdict::Take,
         };
         if *epoch == REFUSAL {
             self.note_apart(from);
-            return Verdict::Refused;
+            return MessageVerdict::Refused;
         }
         *epoch &= COUNTER;
         self.apart.remove(&from);
-        Verdict::Take
+        MessageVerdict::Take
     }
 
     /// Whether the core may be told of a snapshot that has arrived.
@@ -269,7 +269,8 @@ mod tests {
             ("it only lists itself as a founder", node(4, &[1, 2, 3, 4], &[1, 2, 3, 4], &[]), [true, true]),
             ("and has got the log since", node(4, &[1, 2, 3, 4], &[2, 3, 4], &[1, 2, 3]), [true, true]),
         ] {
-            let follows = [heartbeat_of(&leader), unmarked()].map(|mut it| follower.judge(&mut it) == Verdict::Take);
+            let follows =
+                [heartbeat_of(&leader), unmarked()].map(|mut it| follower.judge(&mut it) == MessageVerdict::Take);
             assert_eq!(follows, expected, "{case}");
         }
     }
@@ -281,7 +282,7 @@ mod tests {
         let marked = leaders_epoch(&heartbeat.body).unwrap();
         assert_eq!(marked, 0x92EF_0C92_0000_0007);
         let mut reply = ack(marked);
-        assert_eq!((leader.judge(&mut reply), reply), (Verdict::Take, ack(7)));
+        assert_eq!((leader.judge(&mut reply), reply), (MessageVerdict::Take, ack(7)));
         let joined = heartbeat_of(&node(1, &[], &[1, 2], &[2]));
         assert_eq!([heartbeat, joined].map(|message| is_from_founder(&message.body)), [true, false]);
         let bound = Origin::new(NodeId(1), GroupId::FIRST, ids(&[1]), &membership(&[1, 4], &[]), true);
@@ -292,10 +293,10 @@ mod tests {
     fn a_learner_that_refuses_gets_no_vote_until_it_answers_as_a_member() {
         let mut leader = node(1, &[1], &[1, 4], &[1]);
         let promotion = MembershipChange::new().voter(NodeId(4)).forced();
-        let Verdict::Refuse(mut refusal) = node(4, &[4], &[4], &[]).judge(&mut heartbeat_of(&leader)) else {
+        let MessageVerdict::Refuse(mut refusal) = node(4, &[4], &[4], &[]).judge(&mut heartbeat_of(&leader)) else {
             panic!("node 4 has a group of its own");
         };
-        assert_eq!(leader.judge(&mut refusal), Verdict::Refused);
+        assert_eq!(leader.judge(&mut refusal), MessageVerdict::Refused);
         assert_eq!(leader.check(&promotion), Err(ChangeError::FoundedApart(NodeId(4))));
         assert_eq!(leader.check(&MembershipChange::new().remove(NodeId(4))), Ok(()));
         leader.judge(&mut ack(7));

@@ -25,12 +25,12 @@ pub(crate) struct Roster {
     /// Configured addresses: for members whose address is not in the log, and for all nodes while a group's log names
     /// no members.
     configured: Addresses,
-    views: HashMap<GroupId, View>,
+    views: HashMap<GroupId, GroupPeers>,
     links: BTreeMap<NodeId, Link>,
     doorkeeper: Doorkeeper,
     /// Only with a transport of the user's, which does not ask the `doorkeeper`.
     disks: Option<Disks>,
-    /// Number of groups that look for unknown peers (`View::seeks`). Unless it is 0, the transport reports nodes that
+    /// Number of groups that look for unknown peers (`GroupPeers::seeks`). Unless it is 0, the transport reports nodes that
     /// are no peers.
     seeking: usize,
     /// Whether the first group is a home group, whose addresses count before those of the others.
@@ -53,7 +53,7 @@ pub(crate) struct LocalMember {
 
 /// The peers of one group.
 #[derive(Debug)]
-struct View {
+struct GroupPeers {
     own: LocalMember,
     /// Whether this node is a member by the newest membership in its log. If not, that membership may be long outdated.
     belongs: bool,
@@ -199,7 +199,7 @@ impl Roster {
         let introduced = if membership.1.members().is_empty() { self.configured.clone() } else { Addresses::new() };
         let (belongs, leader, current) = (false, None, Addresses::new());
         let (members, linked) = (BTreeSet::new(), BTreeSet::new());
-        let view = View {
+        let view = GroupPeers {
             own,
             belongs,
             leader,

@@ -35,9 +35,9 @@ impl ReplySink for AuditedChange {
     fn reply(&self, token: u64, outcome: Outcome<'_>) {
         if let Some(change) = self.change.lock().take() {
             change.end(match outcome {
-                Outcome::Failed(RequestError::OutcomeUnknown) => audit::Outcome::Unknown,
-                Outcome::Failed(_) => audit::Outcome::Refused,
-                Outcome::Applied { .. } | Outcome::Answered { .. } => audit::Outcome::Made,
+                Outcome::Failed(RequestError::OutcomeUnknown) => audit::ChangeOutcome::Unknown,
+                Outcome::Failed(_) => audit::ChangeOutcome::Refused,
+                Outcome::Applied { .. } | Outcome::Answered { .. } => audit::ChangeOutcome::Made,
             });
         }
         self.sink.reply(token, outcome);

@@ -9,7 +9,7 @@ use raft_net::ClientConnection;
 use raft_node_api::protocol::{Request, Response};
 use tokio::sync::Semaphore;
 
-use super::groups::{GroupTable, Served};
+use super::groups::{GroupTable, ServedGroup};
 use super::limits::ServiceLimits;
 use super::members::Members;
 use super::quota::Clients;
@@ -82,7 +82,7 @@ impl Port {
         }
 
         // By the group that the requests name.
-        let mut batches = BTreeMap::<GroupId, (Served, Vec<(u64, Request)>)>::new();
+        let mut batches = BTreeMap::<GroupId, (ServedGroup, Vec<(u64, Request)>)>::new();
         for (id, mut request) in arrivals.requests.drain(..) {
             // As a rule all requests are for one group.
             let likely = if batches.is_empty() { room } else { 1 };
@@ -104,7 +104,9 @@ impl Port {
                 }
             }
         }
-        for (Served { raft, service }, requests) in batches.into_values().filter(|(_, requests)| !requests.is_empty()) {
+        for (ServedGroup { raft, service }, requests) in
+            batches.into_values().filter(|(_, requests)| !requests.is_empty())
+        {
             if let Some(batch) = ticket::issue(caller, raft, requests) {
                 service.unwrap_or_else(|| self.service.clone()).serve(batch);
             }
@@ -125,7 +127,7 @@ impl Port {
     }
 
     /// Applies the limit for queries, and to a caller that is a `node` the rule of membership.
-    fn admit(&self, node: Option<NodeId>, request: &Request, group: Option<&Served>) -> Result<(), Response> {
+    fn admit(&self, node: Option<NodeId>, request: &Request, group: Option<&ServedGroup>) -> Result<(), Response> {
         if let Request::Read { query, .. } = request
             && query.len() > self.limits.query_bytes
         {
@@ -138,10 +140,10 @@ impl Port {
     }
 
     /// The group that is to answer a `request`, or else the response.
-    async fn find(&self, caller: &str, node: Option<NodeId>, request: &Request) -> Result<Served, Response> {
+    async fn find(&self, caller: &str, node: Option<NodeId>, request: &Request) -> Result<ServedGroup, Response> {
         let group = request.group();
         // A group that has stopped may have been opened again, or may have moved to another node.
-        let is_current = |found: &Served| matches!(self.scope, Scope::OneGroup) || !found.raft.has_stopped();
+        let is_current = |found: &ServedGroup| matches!(self.scope, Scope::OneGroup) || !found.raft.has_stopped();
         if let Some(found) = self.groups.get(group).filter(is_current) {
             return Ok(found);
         }
@@ -168,7 +170,7 @@ impl Port {
     }
 
     async fn status(&self, caller: &str, node: Option<NodeId>, request: &Request) -> Result<Response, Response> {
-        let Served { raft, service } = self.find(caller, node, request).await?;
+        let ServedGroup { raft, service } = self.find(caller, node, request).await?;
         let of_service = service.as_ref().unwrap_or(&self.service).status(caller, request)?;
         let status = raft.status().await.map_err(|_| Response::ShuttingDown)?;
         let body = postcard::to_vec(&of_service.complete(&self.cluster, &raft, &status));

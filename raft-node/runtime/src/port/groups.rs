@@ -11,7 +11,7 @@ use crate::handle::Raft;
 
 /// A group at the port.
 #[derive(Clone)]
-pub(super) struct Served {
+pub(super) struct ServedGroup {
     pub(super) raft: Arc<Raft>,
     /// `None` if the group has no service of its own, and that of the port answers for it.
     pub(super) service: Option<Arc<dyn GroupService>>,
@@ -19,18 +19,18 @@ pub(super) struct Served {
 
 /// The groups that a node serves. The lock is held only for a moment.
 #[derive(Default)]
-pub(crate) struct GroupTable(RwLock<BTreeMap<GroupId, Served>>);
+pub(crate) struct GroupTable(RwLock<BTreeMap<GroupId, ServedGroup>>);
 
 impl GroupTable {
     /// A table with one group, which stays in it after it has stopped.
     pub(crate) fn only(raft: Raft) -> Self {
-        GroupTable(RwLock::new([(raft.group(), Served { raft: Arc::new(raft), service: None })].into()))
+        GroupTable(RwLock::new([(raft.group(), ServedGroup { raft: Arc::new(raft), service: None })].into()))
     }
 
     /// Has the group served until it stops. Must be called within a Tokio runtime.
     pub(crate) fn insert(self: &Arc<Self>, raft: Raft, service: Option<Arc<dyn GroupService>>) {
         let raft = Arc::new(raft);
-        let _former = self.0.write().insert(raft.group(), Served { raft: raft.clone(), service });
+        let _former = self.0.write().insert(raft.group(), ServedGroup { raft: raft.clone(), service });
         let table = self.clone();
         tokio::spawn(async move {
             let _ = raft.stopped().await;
@@ -39,7 +39,7 @@ impl GroupTable {
     }
 
     /// The group may have been opened again meanwhile, and then keeps its new entry.
-    fn remove(&self, raft: &Arc<Raft>) -> Option<Served> {
+    fn remove(&self, raft: &Arc<Raft>) -> Option<ServedGroup> {
         let mut groups = self.0.write();
         let is_same = Arc::ptr_eq(&groups.get(&raft.group())?.raft, raft);
         is_same.then(|| groups.remove(&raft.group()))?
@@ -50,7 +50,7 @@ impl GroupTable {
         let _groups = std::mem::take(&mut *self.0.write());
     }
 
-    pub(super) fn get(&self, group: GroupId) -> Option<Served> {
+    pub(super) fn get(&self, group: GroupId) -> Option<ServedGroup> {
         self.0.read().get(&group).cloned()
     }
 

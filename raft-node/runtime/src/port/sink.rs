@@ -43,11 +43,11 @@ const BLOCK: usize = 64 << 10;
 const GROWS_TO: usize = 1 << 10;
 
 /// Tells where a node can be reached, for the hint in [`Response::NotLeader`].
-pub(super) type Addresses = Arc<dyn Fn(NodeId) -> Option<String> + Send + Sync>;
+pub(super) type AddressLookup = Arc<dyn Fn(NodeId) -> Option<String> + Send + Sync>;
 
 /// The replies of one connection. The token of a request is the id that the client gave it.
 pub(super) struct ConnectionSink {
-    state: Mutex<State>,
+    state: Mutex<SinkState>,
     /// Wakes the writer: there are replies, or there will be no more.
     replies: Notify,
     /// Wakes the reader: there is room for more replies, or no request is left in progress.
@@ -56,7 +56,7 @@ pub(super) struct ConnectionSink {
     allowance: Arc<Allowance>,
     /// Bytes of replies that may wait to be taken.
     reply_bytes: usize,
-    addresses: Addresses,
+    addresses: AddressLookup,
     activity: Arc<Activity>,
 }
 
@@ -70,7 +70,7 @@ impl Drop for Closing {
 }
 
 #[derive(Default)]
-struct State {
+struct SinkState {
     /// Replies that come before those in `out`, and the sum of their lengths.
     blocks: VecDeque<Bytes>,
     in_blocks: usize,
@@ -94,7 +94,7 @@ impl ConnectionSink {
     pub(super) fn new(
         allowance: Arc<Allowance>,
         reply_bytes: usize,
-        addresses: Addresses,
+        addresses: AddressLookup,
         activity: Arc<Activity>,
     ) -> Self {
         let (state, replies, room) = (Mutex::default(), Notify::new(), Notify::new());
@@ -241,7 +241,7 @@ impl ConnectionSink {
     }
 
     /// Appends the response for an outcome, or a short one in its place if too much waits already.
-    fn add(&self, state: &mut State, token: u64, outcome: &Outcome<'_>) {
+    fn add(&self, state: &mut SinkState, token: u64, outcome: &Outcome<'_>) {
         match outcome {
             // Rare: replies to writes are nearly always small. Within a session, the client gets this one by
             // repeating the write, unless it is too long to be kept.
@@ -260,7 +260,7 @@ impl ConnectionSink {
     }
 
     /// So many `requests` have their replies.
-    fn settle(&self, mut state: MutexGuard<'_, State>, requests: usize) {
+    fn settle(&self, mut state: MutexGuard<'_, SinkState>, requests: usize) {
         self.allowance.end(requests);
         state.in_flight = state.in_flight.saturating_sub(requests);
         if state.in_flight == 0 {
@@ -271,14 +271,14 @@ impl ConnectionSink {
         }
     }
 
-    fn note_growth(&self, state: &mut State) {
+    fn note_growth(&self, state: &mut SinkState) {
         if state.untaken() >= state.noted + SHARE {
             self.note(state);
         }
     }
 
     /// Tells the allowance how many bytes wait to be taken: the client's connections share a limit.
-    fn note(&self, state: &mut State) {
+    fn note(&self, state: &mut SinkState) {
         let untaken = state.untaken();
         self.allowance.untaken(std::mem::replace(&mut state.noted, untaken), untaken);
     }
@@ -300,12 +300,12 @@ impl ConnectionSink {
         self.room_for_answers().saturating_mul(times)
     }
 
-    fn lock(&self) -> MutexGuard<'_, State> {
+    fn lock(&self) -> MutexGuard<'_, SinkState> {
         self.state.lock()
     }
 }
 
-impl State {
+impl SinkState {
     /// Bytes of replies that the writer has not taken.
     fn queued(&self) -> usize {
         self.in_blocks + self.out.len()
@@ -399,7 +399,7 @@ mod tests {
     use raft_node_api::protocol::FrameReader;
 
     fn sink(requests: usize, reply_bytes: usize) -> Arc<ConnectionSink> {
-        let addresses: Addresses = Arc::new(|id| (id.0 == 2).then(|| "two:1".into()));
+        let addresses: AddressLookup = Arc::new(|id| (id.0 == 2).then(|| "two:1".into()));
         Arc::new(ConnectionSink::new(
             Clients::default().allowance("test", requests),
             reply_bytes,
@@ -465,7 +465,7 @@ mod tests {
     #[test]
     fn room_is_made_for_the_requests_in_progress_within_a_block() {
         for (in_flight, length, room) in [(1, 300, 300), (64, 300, 19_200), (5000, 64, BLOCK), (9, 100_000, 100_000)] {
-            let mut state = State { in_flight, ..State::default() };
+            let mut state = SinkState { in_flight, ..SinkState::default() };
             state.done(0, &vec![0; length - FRAME_HEADER]);
             assert_eq!(state.out.capacity(), room, "{in_flight} x {length}");
         }

@@ -40,7 +40,7 @@ pub(super) fn issue(caller: &Arc<Caller>, raft: Arc<Raft>, requests: Vec<(u64, R
         caller.sink.flush();
         return None;
     };
-    let origin = Arc::new(Origin { caller: caller.clone(), raft, _room: room });
+    let origin = Arc::new(BatchOrigin { caller: caller.clone(), raft, _room: room });
     let ticket = |id| Ticket { origin: origin.clone(), id, is_settled: false };
     Some(requests.into_iter().map(|(id, request)| (ticket(id), request)).collect())
 }
@@ -96,7 +96,7 @@ pub fn carry_out(requests: impl IntoIterator<Item = (Ticket, Request)>) {
 }
 
 /// What the tickets of one batch share.
-struct Origin {
+struct BatchOrigin {
     caller: Arc<Caller>,
     raft: Arc<Raft>,
     /// The requests count against their caller until the last of their tickets is gone.
@@ -105,7 +105,7 @@ struct Origin {
 
 /// The duty to respond to a request that has had no effect yet. If it is dropped, the caller hears that nothing was done.
 pub struct Ticket {
-    origin: Arc<Origin>,
+    origin: Arc<BatchOrigin>,
     id: u64,
     is_settled: bool,
 }

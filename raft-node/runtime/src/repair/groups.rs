@@ -49,7 +49,7 @@ pub struct Departure<'a> {
 }
 
 /// What the other nodes say of a group.
-enum Found {
+enum GroupSurvey {
     /// The status of its leader, with a committed membership that is no older than the question.
     Leader(Box<NodeStatus>),
     /// Its shard is deleted, or has gone on in a new generation.
@@ -83,7 +83,7 @@ impl Departure<'_> {
         let end = Instant::now() + self.timeout;
         loop {
             let why = match self.find(group).await {
-                Some(Found::Leader(leader)) if leaves && leader.members.contains_key(&self.id) => {
+                Some(GroupSurvey::Leader(leader)) if leaves && leader.members.contains_key(&self.id) => {
                     let removal = Request::Member { group, change: Box::new(joining::removal(self.id)) };
                     match self.ask(leader.node, &removal).await {
                         Some(Response::Done(_)) if Instant::now() < end => continue,
@@ -105,7 +105,7 @@ impl Departure<'_> {
         }
     }
 
-    async fn find(&self, group: GroupId) -> Option<Found> {
+    async fn find(&self, group: GroupId) -> Option<GroupSurvey> {
         let mut asked: FuturesUnordered<_> = self.others.iter().map(|node| self.find_at(*node, group)).collect();
         while let Some(answer) = asked.next().await {
             if answer.is_some() {
@@ -115,16 +115,16 @@ impl Departure<'_> {
         None
     }
 
-    async fn find_at(&self, node: NodeId, group: GroupId) -> Option<Found> {
+    async fn find_at(&self, node: NodeId, group: GroupId) -> Option<GroupSurvey> {
         // A status alone proves nothing: a leader that sleeps does not know whether it still has a majority.
         let read = Request::Read { group, consistency: Consistency::Linearizable, query: Bytes::new() };
         match self.ask(node, &read).await? {
             Response::Done(_) => {}
-            Response::Refused { later: false, .. } => return Some(Found::Gone),
+            Response::Refused { later: false, .. } => return Some(GroupSurvey::Gone),
             _ => return None,
         }
         let Response::Done(status) = self.ask(node, &Request::Status { group }).await? else { return None };
-        postcard::from_bytes(&status).ok().filter(|status| is_settled(status, 0)).map(Box::new).map(Found::Leader)
+        postcard::from_bytes(&status).ok().filter(|status| is_settled(status, 0)).map(Box::new).map(GroupSurvey::Leader)
     }
 
     async fn ask(&self, node: NodeId, request: &Request) -> Option<Response> {

@@ -12,7 +12,7 @@ use tokio::time::{Instant, sleep};
 use super::cause::Cause;
 use super::groups::{self, Departure};
 use super::peers::Peers;
-use super::plan::{self, Leave, Obstacle};
+use super::plan::{self, Leave, RepairObstacle};
 use super::record::Phase;
 use super::shared::{PAUSE, Repair, Repairs, now};
 use super::{files, place};
@@ -61,10 +61,12 @@ impl Repair {
             match self.try_to_leave(&mut peers, &mut shards, runs).await {
                 Ok(()) => return Ok(()),
                 // The time that the shards have taken does not count against the home group.
-                Err(Obstacle::Passing(_)) if shards.to_leave.len() < shards_before => end = Instant::now() + PATIENCE,
-                Err(Obstacle::Passing(_)) if Instant::now() < end => {}
-                Err(Obstacle::Passing(why) | Obstacle::Final(why)) => return Err(why),
-                Err(Obstacle::Queued(why)) => {
+                Err(RepairObstacle::Passing(_)) if shards.to_leave.len() < shards_before => {
+                    end = Instant::now() + PATIENCE
+                }
+                Err(RepairObstacle::Passing(_)) if Instant::now() < end => {}
+                Err(RepairObstacle::Passing(why) | RepairObstacle::Final(why)) => return Err(why),
+                Err(RepairObstacle::Queued(why)) => {
                     if !std::mem::replace(&mut was_queued, true) {
                         tracing::warn!("the repair waits: {why}");
                     }
@@ -75,7 +77,7 @@ impl Repair {
         }
     }
 
-    async fn try_to_leave(&self, peers: &mut Peers, shards: &mut Shards, runs: bool) -> Result<(), Obstacle> {
+    async fn try_to_leave(&self, peers: &mut Peers, shards: &mut Shards, runs: bool) -> Result<(), RepairObstacle> {
         loop {
             let record = self.record();
             let leader = peers.leader(record.seen).await?;
@@ -84,7 +86,7 @@ impl Repair {
             let departure = Departure { id: record.id, forwarder: &peers.forwarder, others, timeout: PATIENCE };
             // A repair that one shard blocks is to cost the other shards no copy, and the other nodes no place.
             if !shards.are_checked {
-                departure.check(&shards.to_leave).await.map_err(Obstacle::Final)?;
+                departure.check(&shards.to_leave).await.map_err(RepairObstacle::Final)?;
                 shards.are_checked = true;
             }
             if let Leave::Ask(former) = &step {
@@ -92,7 +94,7 @@ impl Repair {
                 self.reserve(peers, &leader, request).await?;
             }
             if !shards.to_leave.is_empty() {
-                departure.leave(&shards.to_leave).await.map_err(Obstacle::Final)?;
+                departure.leave(&shards.to_leave).await.map_err(RepairObstacle::Final)?;
                 shards.to_leave.clear();
                 // The leader's status is old by now.
                 continue;
@@ -111,7 +113,7 @@ impl Repair {
                     (record.count, record.started) = (record.count.saturating_add(1), now());
                 }
             });
-            noted.await.map_err(Obstacle::Final)?;
+            noted.await.map_err(RepairObstacle::Final)?;
             if is_done {
                 return Ok(());
             }
@@ -120,13 +122,13 @@ impl Repair {
     }
 
     /// Has the leader keep this node's place, and then all others that answer, since they may lead next.
-    async fn reserve(&self, peers: &Peers, leader: &NodeStatus, request: MemberChange) -> Result<(), Obstacle> {
-        let unwritten = || Obstacle::Passing("the other nodes do not note that it will come back".to_owned());
+    async fn reserve(&self, peers: &Peers, leader: &NodeStatus, request: MemberChange) -> Result<(), RepairObstacle> {
+        let unwritten = || RepairObstacle::Passing("the other nodes do not note that it will come back".to_owned());
         match peers.ask(leader.node, request.clone()).await {
             Some(Response::Done(_)) => {}
-            Some(Response::Refused { later: true, why }) => return Err(Obstacle::Queued(why)),
+            Some(Response::Refused { later: true, why }) => return Err(RepairObstacle::Queued(why)),
             Some(Response::Refused { .. } | Response::BadRequest(_)) => {
-                return Err(Obstacle::Final(format!("repair is turned off at the leader, node {}", leader.node)));
+                return Err(RepairObstacle::Final(format!("repair is turned off at the leader, node {}", leader.node)));
             }
             _ => return Err(unwritten()),
         }

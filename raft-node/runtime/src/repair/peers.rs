@@ -11,7 +11,7 @@ use raft_node_api::protocol::{MemberChange, NodeStatus, Request, Response};
 use raft_node_client::{Dialler, Forwarder};
 use tokio::time::Instant;
 
-use super::plan::{Obstacle, is_settled};
+use super::plan::{RepairObstacle, is_settled};
 use crate::cluster::status;
 use crate::founding;
 
@@ -33,7 +33,7 @@ impl Peers {
 
     /// The status of a [settled](is_settled) leader. If there is none, the next call also asks the nodes that the
     /// answers have named.
-    pub(super) async fn leader(&mut self, seen: u64) -> Result<NodeStatus, Obstacle> {
+    pub(super) async fn leader(&mut self, seen: u64) -> Result<NodeStatus, RepairObstacle> {
         let forwarder = self.forwarder.clone();
         let end = Instant::now() + TIMEOUT;
         let mut asked: FuturesUnordered<_> =
@@ -48,7 +48,7 @@ impl Peers {
                 why = "a change of the membership is under way";
             }
         }
-        Err(Obstacle::Passing(why.to_owned()))
+        Err(RepairObstacle::Passing(why.to_owned()))
     }
 
     fn learn(&mut self, status: &NodeStatus, seen: u64) {
@@ -68,11 +68,11 @@ impl Peers {
     }
 
     /// Asks the `leader` once. Only its next status tells whether a change that seems to have failed was made.
-    pub(super) async fn change(&self, leader: NodeId, change: MemberChange) -> Result<(), Obstacle> {
+    pub(super) async fn change(&self, leader: NodeId, change: MemberChange) -> Result<(), RepairObstacle> {
         let adds = !change.learners.is_empty();
-        Err(Obstacle::Passing(match self.ask(leader, change).await {
+        Err(RepairObstacle::Passing(match self.ask(leader, change).await {
             Some(Response::BadRequest(_)) if adds => {
-                return Err(Obstacle::Final(
+                return Err(RepairObstacle::Final(
                     "the leader keeps no place for it, so an operator has to add it".to_owned(),
                 ));
             }

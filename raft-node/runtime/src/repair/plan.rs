@@ -5,11 +5,11 @@ use raft_node_api::facts::Facts;
 use raft_node_api::joining::{Conflict, Goal};
 use raft_node_api::protocol::{MemberChange, NodeStatus};
 
-use super::record::{Former, Record};
+use super::record::{Former, RepairRecord};
 
 /// Why a repair does not go on.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum Obstacle {
+pub(super) enum RepairObstacle {
     /// It may pass.
     Passing(String),
     /// Another node is being repaired, which may take long.
@@ -35,25 +35,25 @@ pub(super) fn is_settled(status: &NodeStatus, seen: u64) -> bool {
 }
 
 /// How a node gets out of the membership of a [settled](is_settled) `leader`. It has stopped, unless it `runs`.
-pub(super) fn leave(record: &Record, leader: &NodeStatus, runs: bool) -> Result<Leave, Obstacle> {
+pub(super) fn leave(record: &RepairRecord, leader: &NodeStatus, runs: bool) -> Result<Leave, RepairObstacle> {
     let id = record.id;
     let Some(member) = leader.members.get(&id) else {
-        let removed = || Obstacle::Final("it was removed from the cluster".to_owned());
+        let removed = || RepairObstacle::Final("it was removed from the cluster".to_owned());
         return record.former().cloned().map(Leave::Done).ok_or_else(removed);
     };
     if Some(member.identity) != record.identity {
-        return Err(Obstacle::Final(format!("the cluster knows node {id} with another data directory")));
+        return Err(RepairObstacle::Final(format!("the cluster knows node {id} with another data directory")));
     }
     if Facts::of(leader).diverged_peers.contains(&id) {
-        return Err(Obstacle::Final("there are two histories, and a person has to choose".to_owned()));
+        return Err(RepairObstacle::Final("there are two histories, and a person has to choose".to_owned()));
     }
     let is_heard = |id: NodeId| id == leader.node || leader.lags.get(&id).is_some_and(|lag| lag.silent_ms == 0);
     if !runs && is_heard(id) {
-        return Err(Obstacle::Passing(format!("the leader still hears from a node {id}")));
+        return Err(RepairObstacle::Passing(format!("the leader still hears from a node {id}")));
     }
     let voters = || leader.members.iter().filter(|(_, member)| member.is_voter()).map(|(id, _)| *id);
     if voters().filter(|voter| *voter != id && is_heard(*voter)).count() <= voters().count() / 2 {
-        return Err(Obstacle::Passing("the other nodes that answer are no majority".to_owned()));
+        return Err(RepairObstacle::Passing("the other nodes that answer are no majority".to_owned()));
     }
     // A node that is damaged again before it has its vote back is still to get it.
     let votes = member.is_voter() || record.former().is_some_and(|former| former.votes);
@@ -66,7 +66,7 @@ pub(super) fn join(
     former: &Former,
     leader: &NodeStatus,
     was_added: bool,
-) -> Result<Option<MemberChange>, Obstacle> {
+) -> Result<Option<MemberChange>, RepairObstacle> {
     // A member keeps its address: the node tells its own.
     let is_new = !was_added && !leader.members.contains_key(&id);
     let info = is_new.then(|| former.info.clone());
@@ -75,8 +75,8 @@ pub(super) fn join(
         // With the identity, no change can concern another node that has got this id.
         Ok(change) => Ok(change.map(|change| MemberChange { identities: vec![(id, identity)], ..change })),
         Err(Conflict::Votes(_)) => Ok(None),
-        Err(Conflict::NoMember(_)) => Err(Obstacle::Final("it was removed from the cluster".to_owned())),
-        Err(conflict @ Conflict::OtherIdentity(_)) => Err(Obstacle::Final(conflict.to_string())),
+        Err(Conflict::NoMember(_)) => Err(RepairObstacle::Final("it was removed from the cluster".to_owned())),
+        Err(conflict @ Conflict::OtherIdentity(_)) => Err(RepairObstacle::Final(conflict.to_string())),
     }
 }
 
@@ -110,8 +110,8 @@ mod tests {
         Former { info: MemberInfo { address: "a:1".into(), name: "n".into() }, votes }
     }
 
-    fn record(phase: Phase) -> Record {
-        Record { id: OWN, identity: Some(7), phase, ..Record::default() }
+    fn record(phase: Phase) -> RepairRecord {
+        RepairRecord { id: OWN, identity: Some(7), phase, ..RepairRecord::default() }
     }
 
     #[test]
@@ -132,20 +132,22 @@ mod tests {
         for (status, runs) in
             [(leader(&three, &[]), false), (leader(&three, &[2]), true), (leader(&["voter"; 4], &[3, 4]), false)]
         {
-            assert!(matches!(leave(&sound, &status, runs), Err(Obstacle::Passing(_))), "{status:?}");
+            assert!(matches!(leave(&sound, &status, runs), Err(RepairObstacle::Passing(_))), "{status:?}");
         }
         let differs = NodeStatus { metrics: [("digest.differs_from.3".into(), 9)].into(), ..leader(&three, &[3]) };
-        assert!(matches!(leave(&sound, &differs, false), Err(Obstacle::Final(why)) if why.contains("two histories")));
-        let copy = Record { identity: Some(0), ..sound };
-        assert!(matches!(leave(&copy, &leader(&three, &[3]), false), Err(Obstacle::Final(_))));
+        assert!(
+            matches!(leave(&sound, &differs, false), Err(RepairObstacle::Final(why)) if why.contains("two histories"))
+        );
+        let copy = RepairRecord { identity: Some(0), ..sound };
+        assert!(matches!(leave(&copy, &leader(&three, &[3]), false), Err(RepairObstacle::Final(_))));
     }
 
     #[test]
     fn a_node_that_a_person_has_removed_stays_out() {
         let two = leader(&["voter"; 2], &[]);
-        assert!(matches!(leave(&record(Phase::Sound), &two, false), Err(Obstacle::Final(_))));
+        assert!(matches!(leave(&record(Phase::Sound), &two, false), Err(RepairObstacle::Final(_))));
         assert_eq!(leave(&record(Phase::Leaving(former(true))), &two, false), Ok(Leave::Done(former(true))));
-        assert!(matches!(join((OWN, 7), &former(true), &two, true), Err(Obstacle::Final(_))));
+        assert!(matches!(join((OWN, 7), &former(true), &two, true), Err(RepairObstacle::Final(_))));
     }
 
     #[test]

@@ -18,7 +18,7 @@ const FILE: &str = layout::MEMBER;
 const FORMAT: u8 = 1;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Record {
+pub(super) struct RepairRecord {
     pub(super) cluster: String,
     pub(super) id: NodeId,
     /// The identity by which the membership knows this node; `None` until it has been a member.
@@ -69,16 +69,16 @@ pub(super) struct Place {
     pub(super) until: u64,
 }
 
-impl Record {
+impl RepairRecord {
     /// The record of this node. It is empty if the file is missing, damaged or another node's.
     pub(super) fn read(dir: &Path, cluster: &str, id: NodeId) -> Self {
         let found = fs::read(dir.join(FILE)).ok().and_then(|bytes| Self::decode(&bytes));
         let own = found.filter(|record| record.cluster == cluster && record.id == id);
-        own.unwrap_or_else(|| Record { cluster: cluster.to_owned(), id, ..Record::default() })
+        own.unwrap_or_else(|| RepairRecord { cluster: cluster.to_owned(), id, ..RepairRecord::default() })
     }
 
     pub(super) fn decode(bytes: &[u8]) -> Option<Self> {
-        let record: Record = small_file::decode(FORMAT, bytes)?;
+        let record: RepairRecord = small_file::decode(FORMAT, bytes)?;
         match &record.phase {
             // Any other name could lead out of the data directory.
             Phase::Moving(folder, _) if !is_folder_name(folder) => None,
@@ -112,16 +112,16 @@ mod tests {
     #[test]
     fn a_record_sends_no_files_out_of_the_directory() {
         for (folder, is_read) in [("set-aside-1", true), ("", false), ("/other", false), ("set-aside-1/../..", false)] {
-            let record = Record { phase: Phase::Moving(folder.to_owned(), None), ..Record::default() };
-            assert_eq!(Record::decode(&record.encode()).is_some(), is_read, "{folder}");
+            let record = RepairRecord { phase: Phase::Moving(folder.to_owned(), None), ..RepairRecord::default() };
+            assert_eq!(RepairRecord::decode(&record.encode()).is_some(), is_read, "{folder}");
         }
     }
 
     #[test]
     fn a_damaged_record_or_that_of_another_node_gives_no_identity() {
         let dir = tempfile::tempdir().unwrap();
-        let read = |cluster, id| Record::read(dir.path(), cluster, NodeId(id));
-        let record = Record { identity: Some(u64::MAX), ..read("c", 1) };
+        let read = |cluster, id| RepairRecord::read(dir.path(), cluster, NodeId(id));
+        let record = RepairRecord { identity: Some(u64::MAX), ..read("c", 1) };
         record.write(dir.path()).unwrap();
         assert_eq!(read("c", 1), record);
         assert_eq!((read("c", 2).identity, read("d", 1).identity), (None, None));
@@ -129,7 +129,7 @@ mod tests {
         for at in 0..whole.len() {
             let mut flipped = whole.clone();
             flipped[at] ^= 4;
-            assert_eq!((Record::decode(&flipped), Record::decode(&whole[..at])), (None, None), "{at}");
+            assert_eq!((RepairRecord::decode(&flipped), RepairRecord::decode(&whole[..at])), (None, None), "{at}");
         }
     }
 }

@@ -11,8 +11,8 @@ use tokio::time::{Instant, sleep};
 
 use super::cause::Cause;
 use super::peers::Peers;
-use super::plan::{self, Obstacle};
-use super::record::{Former, Phase, Record};
+use super::plan::{self, RepairObstacle};
+use super::record::{Former, Phase, RepairRecord};
 use super::shared::{PAUSE, Repair, Repairs, now};
 use super::{files, place};
 use crate::handle::Raft;
@@ -114,7 +114,7 @@ impl Repair {
     }
 
     /// Returns `Some` when the node's next start is to set its files aside.
-    async fn watch(&self, raft: &Raft, dialler: &Dialler, first: &Record) -> Option<()> {
+    async fn watch(&self, raft: &Raft, dialler: &Dialler, first: &RepairRecord) -> Option<()> {
         let (mut state, mut standing) = (raft.watch(), raft.standing());
         loop {
             let status = raft.status().await.ok()?;
@@ -164,18 +164,17 @@ impl Repair {
         let outcome = loop {
             let step = async {
                 // Durable first: the node may be damaged again as soon as it is a member.
-                self.update(|record| record.identity = Some(identity)).await.map_err(Obstacle::Passing)?;
+                self.update(|record| record.identity = Some(identity)).await.map_err(RepairObstacle::Passing)?;
                 let record = self.record();
                 let peers = match &mut peers {
                     Some(peers) => peers,
-                    None => {
-                        peers.insert(Peers::new(dialler, &self.0.dir, record.addresses).map_err(Obstacle::Passing)?)
-                    }
+                    None => peers
+                        .insert(Peers::new(dialler, &self.0.dir, record.addresses).map_err(RepairObstacle::Passing)?),
                 };
                 let leader = peers.leader(record.seen).await?;
                 self.update(|record| record.seen = record.seen.max(leader.membership_index))
                     .await
-                    .map_err(Obstacle::Passing)?;
+                    .map_err(RepairObstacle::Passing)?;
                 let change = plan::join((record.id, identity), former, &leader, was_added)?;
                 was_added = leader.members.contains_key(&record.id);
                 let Some(change) = change else { return Ok(true) };
@@ -184,8 +183,8 @@ impl Repair {
             match step.await {
                 Ok(true) => break Ok(()),
                 Ok(false) => continue,
-                Err(Obstacle::Final(why)) => break Err(why),
-                Err(Obstacle::Passing(why) | Obstacle::Queued(why)) => {
+                Err(RepairObstacle::Final(why)) => break Err(why),
+                Err(RepairObstacle::Passing(why) | RepairObstacle::Queued(why)) => {
                     // Without digits: how much the node lacks changes all the time.
                     let kind = why.replace(|c: char| c.is_ascii_digit(), "");
                     if std::mem::replace(&mut said, kind) != said {
@@ -210,7 +209,7 @@ impl Repair {
 }
 
 /// Takes over from the node's `status` what a repair would need, if that is up to date.
-fn follow(record: &mut Record, status: &Status, raft: &Raft) {
+fn follow(record: &mut RepairRecord, status: &Status, raft: &Raft) {
     let members = &status.membership;
     let is_settled = status.leader.is_some() && !members.is_joint() && status.membership_index <= status.commit_index;
     if !is_settled || !members.contains(status.id) || members.identity(status.id) != status.identity {

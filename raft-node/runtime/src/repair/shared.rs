@@ -11,7 +11,7 @@ use raft_core::NodeId;
 use tokio::sync::Notify;
 
 use super::files;
-use super::record::{Phase, Record};
+use super::record::{Phase, RepairRecord};
 use crate::base::error::StartError;
 use crate::base::files::layout::Layout;
 
@@ -37,11 +37,11 @@ pub(super) struct Shared {
     pub(super) dir: PathBuf,
     pub(super) id: NodeId,
     pub(super) repairs: Repairs,
-    pub(super) record: Mutex<Record>,
+    pub(super) record: Mutex<RepairRecord>,
     /// What the file says. Locked while that is written.
-    stored: Mutex<Record>,
+    stored: Mutex<RepairRecord>,
     /// The record as it was when it was last written, or that failed.
-    pub(super) tried: Mutex<Record>,
+    pub(super) tried: Mutex<RepairRecord>,
     pub(super) set_aside_bytes: AtomicU64,
     pub(super) restart: Notify,
     /// Tells the task that writes the record that another node has got a place in it.
@@ -54,7 +54,7 @@ impl Repair {
     /// # Errors
     /// The files cannot be moved.
     pub fn open(dir: &Path, layout: Layout, cluster: &str, id: NodeId, repairs: Repairs) -> Result<Self, StartError> {
-        let mut record = Record::read(dir, cluster, id);
+        let mut record = RepairRecord::read(dir, cluster, id);
         if matches!(record.phase, Phase::Moving(..)) {
             record = begin_anew(dir, layout, cluster, id).map_err(|error| {
                 StartError::Setting(format!("cannot set the files in {} aside for a repair: {error}", dir.display()))
@@ -78,8 +78,8 @@ impl Repair {
     /// # Errors
     /// The record cannot be written.
     pub fn forget(dir: &Path, cluster: &str, id: NodeId) -> io::Result<()> {
-        let record = Record::read(dir, cluster, id);
-        if record.phase == Phase::Sound { Ok(()) } else { Record { phase: Phase::Sound, ..record }.write(dir) }
+        let record = RepairRecord::read(dir, cluster, id);
+        if record.phase == Phase::Sound { Ok(()) } else { RepairRecord { phase: Phase::Sound, ..record }.write(dir) }
     }
 
     /// Writes the record of a node that has yet to start in `dir`, unless there is one.
@@ -87,7 +87,7 @@ impl Repair {
     /// # Errors
     /// It cannot be written.
     pub fn create_record(dir: &Path, cluster: &str, id: NodeId) -> io::Result<()> {
-        Record::read(dir, cluster, id).write(dir)
+        RepairRecord::read(dir, cluster, id).write(dir)
     }
 
     /// Whether the node must be started to join, whatever its settings say.
@@ -112,19 +112,19 @@ impl Repair {
         ]
     }
 
-    pub(super) fn record(&self) -> Record {
+    pub(super) fn record(&self) -> RepairRecord {
         self.0.record.lock().clone()
     }
 
     /// Takes up what another process may have written.
     pub(super) fn read_again(&self) {
         let mut stored = self.0.stored.lock();
-        *stored = Record::read(&self.0.dir, &stored.cluster, self.0.id);
+        *stored = RepairRecord::read(&self.0.dir, &stored.cluster, self.0.id);
         self.0.record.lock().clone_from(&stored);
     }
 
     /// Changes the record, and waits until that is durable.
-    pub(super) async fn update(&self, change: impl FnOnce(&mut Record)) -> Result<(), String> {
+    pub(super) async fn update(&self, change: impl FnOnce(&mut RepairRecord)) -> Result<(), String> {
         change(&mut self.0.record.lock());
         if self.0.stored.try_lock().is_some_and(|stored| *stored == self.record()) {
             return Ok(());
@@ -141,9 +141,9 @@ impl Repair {
     }
 }
 
-fn begin_anew(dir: &Path, layout: Layout, cluster: &str, id: NodeId) -> io::Result<Record> {
+fn begin_anew(dir: &Path, layout: Layout, cluster: &str, id: NodeId) -> io::Result<RepairRecord> {
     let _lock = files::lock(dir)?;
-    let mut record = Record::read(dir, cluster, id);
+    let mut record = RepairRecord::read(dir, cluster, id);
     if let Phase::Moving(folder, former) = record.phase.clone() {
         files::set_aside(dir, layout, &folder)?;
         (record.phase, record.identity, record.is_needed, record.place) = (Phase::Joining(former), None, false, None);
@@ -168,7 +168,7 @@ mod tests {
         let dir = dir.path();
         std::fs::create_dir(dir.join("log")).unwrap();
         let phase = Phase::Moving("set-aside-1".into(), None);
-        Record { phase, ..Record::read(dir, "c", id) }.write(dir).unwrap();
+        RepairRecord { phase, ..RepairRecord::read(dir, "c", id) }.write(dir).unwrap();
         Repair::forget(dir, "c", id).unwrap();
         assert!(
             !Repair::open(dir, Layout::default(), "c", id, Repairs::AfterDamage).unwrap().joins()

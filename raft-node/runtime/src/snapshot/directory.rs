@@ -75,7 +75,7 @@ pub(crate) struct Directory {
     group: GroupId,
     limiter: Arc<RateLimiter>,
     /// Never locked during a call to the file system: the event loop locks it, too.
-    state: Mutex<State>,
+    state: Mutex<DirectoryState>,
     /// Locked from when a file leaves `state` until it has lost its name, so that the same snapshot, if it arrives again,
     /// does not get that name first. Locked before `state`.
     renaming: Mutex<()>,
@@ -96,7 +96,7 @@ pub(crate) struct Directory {
     pub(crate) damage: Arc<SetOnce<String>>,
 }
 
-/// A received snapshot. Its file is in `State::stored`, too.
+/// A received snapshot. Its file is in `DirectoryState::stored`, too.
 #[derive(Debug)]
 struct Arrived {
     path: PathBuf,
@@ -111,7 +111,7 @@ struct Arrived {
 }
 
 #[derive(Debug, Default)]
-struct State {
+struct DirectoryState {
     /// Oldest first.
     stored: Vec<Stored>,
     unreadable: Vec<Unreadable>,
@@ -130,7 +130,7 @@ struct State {
     last_id: u64,
 }
 
-impl State {
+impl DirectoryState {
     fn add(&mut self, stored: Stored) {
         self.stored.push(stored);
         self.stored.sort_by_key(Stored::index);
@@ -187,7 +187,7 @@ impl Directory {
         parts.iter().for_each(|path| remove(path));
         stored.retain(|file| file.header.group == group);
         stored.sort_by_key(Stored::index);
-        let state = Mutex::new(State { stored, unreadable, ..State::default() });
+        let state = Mutex::new(DirectoryState { stored, unreadable, ..DirectoryState::default() });
         let directory = Directory {
             dir: dir.to_owned(),
             group,
@@ -539,7 +539,7 @@ impl Directory {
     /// arrived earlier: it may be restored next.
     pub(crate) fn release(&self, up_to: LogIndex) {
         let mut state = self.state.lock();
-        let State { arrived, held, .. } = &mut *state;
+        let DirectoryState { arrived, held, .. } = &mut *state;
         let gone: Vec<_> = arrived.extract_if(.., |_, arrived| arrived.last <= up_to).map(|it| it.1).collect();
         held.take_if(|held| !arrived.contains_key(held));
         drop(state);
@@ -649,7 +649,7 @@ impl Directory {
     fn put_aside(&self, is_kept: impl Fn(&Stored, usize) -> bool) -> Vec<Aside> {
         let _renaming = self.renaming.lock();
         let mut state = self.state.lock();
-        let State { stored, arrived, .. } = &mut *state;
+        let DirectoryState { stored, arrived, .. } = &mut *state;
         let mut newer = stored.len();
         let is_gone = |file: &mut Stored| {
             newer -= 1;

@@ -47,12 +47,12 @@ pub(crate) struct Growth {
     size: OnceLock<u64>,
     /// Bytes by which the file has grown. Not in `state`, for the same reason.
     written: AtomicU64,
-    state: Mutex<State>,
+    state: Mutex<SourceState>,
     changed: Condvar,
 }
 
 #[derive(Debug)]
-enum State {
+enum SourceState {
     /// Number of bytes that can be read so far.
     Growing(u64),
     /// All bytes can be read, but they have not all been checked yet.
@@ -64,7 +64,7 @@ enum State {
 }
 
 impl Growth {
-    fn new(path: PathBuf, header: FileHeader, size: OnceLock<u64>, state: State) -> Arc<Self> {
+    fn new(path: PathBuf, header: FileHeader, size: OnceLock<u64>, state: SourceState) -> Arc<Self> {
         Arc::new(Growth {
             header,
             path,
@@ -77,12 +77,12 @@ impl Growth {
 
     /// A file that is still empty.
     pub(super) fn begin(path: PathBuf, header: FileHeader) -> Arc<Self> {
-        Growth::new(path, header, OnceLock::new(), State::Growing(0))
+        Growth::new(path, header, OnceLock::new(), SourceState::Growing(0))
     }
 
     /// A file that is whole already.
     pub(super) fn of(stored: Stored) -> Arc<Self> {
-        Growth::new(stored.path.clone(), stored.header.clone(), stored.size.into(), State::Whole(stored))
+        Growth::new(stored.path.clone(), stored.header.clone(), stored.size.into(), SourceState::Whole(stored))
     }
 
     pub(super) fn index(&self) -> LogIndex {
@@ -102,7 +102,7 @@ impl Growth {
     /// Announces that `by` more bytes can be read.
     pub(super) fn grows(&self, by: u64) {
         self.written.fetch_add(by, Ordering::Relaxed);
-        if let State::Growing(bytes) = &mut *self.state.lock() {
+        if let SourceState::Growing(bytes) = &mut *self.state.lock() {
             *bytes += by;
         }
         self.changed.notify_all();
@@ -114,7 +114,7 @@ impl Growth {
         let mut state = self.state.lock();
         let stored = name()?;
         _ = self.size.set(stored.size);
-        *state = State::Whole(stored.clone());
+        *state = SourceState::Whole(stored.clone());
         self.changed.notify_all();
         Ok(stored)
     }
@@ -122,9 +122,9 @@ impl Growth {
     /// Announces that the file has `size` bytes, and that all of them can be read.
     pub(super) fn ends(&self, size: u64) {
         let mut state = self.state.lock();
-        if matches!(*state, State::Growing(_)) {
+        if matches!(*state, SourceState::Growing(_)) {
             _ = self.size.set(size);
-            *state = State::Ended;
+            *state = SourceState::Ended;
         }
         self.changed.notify_all();
     }
@@ -133,8 +133,8 @@ impl Growth {
     /// kept.
     pub(super) fn give_up(&self, why: &str) {
         let mut state = self.state.lock();
-        if !matches!(*state, State::GivenUp(_)) {
-            *state = State::GivenUp(why.to_owned());
+        if !matches!(*state, SourceState::GivenUp(_)) {
+            *state = SourceState::GivenUp(why.to_owned());
         }
         self.changed.notify_all();
     }
@@ -142,7 +142,7 @@ impl Growth {
     /// Number of bytes that can be read; `None` once the file no longer grows.
     pub(super) fn reached(&self) -> Option<u64> {
         match *self.state.lock() {
-            State::Growing(bytes) => Some(bytes),
+            SourceState::Growing(bytes) => Some(bytes),
             _ => None,
         }
     }
@@ -151,12 +151,12 @@ impl Growth {
     /// readable bytes end: `u64::MAX` if the file no longer grows.
     fn wait<'a>(&self, offset: u64, file: &'a mut Option<File>) -> io::Result<(&'a File, u64)> {
         let mut state = self.state.lock();
-        self.changed.wait_while(&mut state, |state| matches!(state, State::Growing(bytes) if *bytes <= offset));
+        self.changed.wait_while(&mut state, |state| matches!(state, SourceState::Growing(bytes) if *bytes <= offset));
         let (path, end) = match &*state {
-            State::Growing(bytes) => (&self.path, *bytes),
-            State::Ended => (&self.path, u64::MAX),
-            State::Whole(stored) => (&stored.path, u64::MAX),
-            State::GivenUp(why) => return Err(io::Error::other(why.clone())),
+            SourceState::Growing(bytes) => (&self.path, *bytes),
+            SourceState::Ended => (&self.path, u64::MAX),
+            SourceState::Whole(stored) => (&stored.path, u64::MAX),
+            SourceState::GivenUp(why) => return Err(io::Error::other(why.clone())),
         };
         let file = match file {
             Some(file) => file,

@@ -20,7 +20,7 @@ use crate::base::threads::liveness::Presence;
 
 /// An order for a snapshot file. It can be cancelled until a keeper thread begins with it.
 #[derive(Clone)]
-pub(crate) struct Order(Arc<Mutex<Option<Make>>>);
+pub(crate) struct SnapshotOrder(Arc<Mutex<Option<Make>>>);
 
 /// A snapshot file to be written: a view of the state, its last entry and members, and where it goes.
 pub(crate) struct Make {
@@ -31,9 +31,9 @@ pub(crate) struct Make {
     pub(crate) call_off: CallOff,
 }
 
-impl Order {
+impl SnapshotOrder {
     pub(crate) fn new(make: Make) -> Self {
-        Order(Arc::new(Mutex::new(Some(make))))
+        SnapshotOrder(Arc::new(Mutex::new(Some(make))))
     }
 
     /// Cancels the order, because the group is being stopped. It may still be queued behind a large file of another
@@ -65,8 +65,8 @@ pub(crate) struct Shelf {
 const AT_A_TIME: usize = 4;
 
 /// Starts the keeper threads. They end when all senders are dropped and all orders are carried out.
-pub(crate) fn spawn() -> std::io::Result<(Sender<Order>, Vec<JoinHandle<()>>)> {
-    let (sender, orders) = channel::<Order>();
+pub(crate) fn spawn() -> std::io::Result<(Sender<SnapshotOrder>, Vec<JoinHandle<()>>)> {
+    let (sender, orders) = channel::<SnapshotOrder>();
     let orders = Arc::new(Mutex::new(orders));
     let start = |_| {
         let orders = orders.clone();
@@ -76,7 +76,7 @@ pub(crate) fn spawn() -> std::io::Result<(Sender<Order>, Vec<JoinHandle<()>>)> {
     Ok((sender, threads))
 }
 
-fn run(orders: &Mutex<Receiver<Order>>) {
+fn run(orders: &Mutex<Receiver<SnapshotOrder>>) {
     crate::base::threads::background::yield_to_others();
     // One idle thread waits for the next order while it holds the lock; the other idle threads wait for the lock.
     while let Ok(order) = { orders.lock().recv() } {
@@ -158,7 +158,7 @@ mod tests {
             let meta = SnapshotMeta { last, membership: Membership::of_voters([NodeId(1)]) };
             let (to, call_off) = (shelf.clone(), CallOff::default());
             let cut = Box::new(State(index == LAST));
-            orders.send(Order::new(Make { cut, meta, to, call_off })).unwrap();
+            orders.send(SnapshotOrder::new(Make { cut, meta, to, call_off })).unwrap();
         }
         drop(orders);
         threads.into_iter().for_each(|thread| thread.join().unwrap());

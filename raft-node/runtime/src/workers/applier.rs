@@ -31,7 +31,7 @@ use crate::snapshot::event::SnapshotEvent;
 use crate::snapshot::file::FileReader;
 use crate::snapshot::incoming::Incoming;
 use crate::snapshot::manager::Task;
-use crate::snapshot::writers::{Make, Order, Shelf};
+use crate::snapshot::writers::{Make, Shelf, SnapshotOrder};
 
 /// Most entries of a job that runs on the loop's thread. Larger jobs go to an applier thread, because heartbeats wait meanwhile: with 1024 entries, under full load, the p99 of a
 /// heartbeat's round trip was 6.2 ms instead of 4.2, at the same throughput.
@@ -91,7 +91,7 @@ pub(crate) struct Start<S> {
     /// Where the group's snapshots are, received and own, and where news of them goes.
     pub(crate) shelf: Shelf,
     /// To the threads that write own snapshots to files.
-    pub(crate) keeper: Sender<Order>,
+    pub(crate) keeper: Sender<SnapshotOrder>,
     pub(crate) progress: Arc<Progress>,
     pub(crate) marker: Marker,
     pub(crate) digest: Option<Arc<DigestFile>>,
@@ -102,7 +102,7 @@ pub(crate) struct Start<S> {
 pub(crate) struct Failed;
 
 /// Why the state machine failed.
-type Cause = Box<dyn std::error::Error + Send + Sync>;
+type MachineFailure = Box<dyn std::error::Error + Send + Sync>;
 
 /// A group's state machine, and what it takes to run its jobs and answer its callers.
 pub(crate) struct Applier<S> {
@@ -116,7 +116,7 @@ pub(crate) struct Applier<S> {
     /// The last entry that the machine has applied, and the membership as of that entry.
     applied: LogId,
     membership: Membership,
-    keeper: Sender<Order>,
+    keeper: Sender<SnapshotOrder>,
     /// The applied index when the machine was told to make its state durable, until that is done.
     persisting: Option<LogIndex>,
     /// Whether the machine has snapshots, once that is known: from its first [`cut`](StateMachine::cut).
@@ -138,7 +138,7 @@ pub(crate) struct Applier<S> {
     wake_after_bytes: usize,
     max_inline_entries: usize,
     /// The last snapshot that was ordered from the `keeper`, to be called off when the group ends.
-    order: Option<Order>,
+    order: Option<SnapshotOrder>,
     inbox: GroupInbox,
     incoming: Arc<Incoming>,
     /// The last field, so that it is dropped last: when its `presence` goes, nothing of the group may be left in memory.
@@ -238,18 +238,18 @@ impl<S: StateMachine> Applier<S> {
     fn work_among(&mut self, job: Job, wakeups: &mut Wakeups) -> Result<Option<Job>, Failed> {
         let done = match job {
             Job::Apply { entries, waiting } => {
-                self.apply(&entries, waiting, wakeups).map(|()| None).map_err(Cause::from)
+                self.apply(&entries, waiting, wakeups).map(|()| None).map_err(MachineFailure::from)
             }
             Job::Query(reads) => {
                 let machine = (&mut self.machine, &mut self.answer);
-                answer_for_a_while(machine, reads, &mut self.flusher).map(rest).map_err(Cause::from)
+                answer_for_a_while(machine, reads, &mut self.flusher).map(rest).map_err(MachineFailure::from)
             }
             Job::Restore(restore) => self.restore(&restore).map(|()| None),
         };
         done.map_err(|cause| self.fail(cause))
     }
 
-    pub(crate) fn fail(&mut self, cause: Cause) -> Failed {
+    pub(crate) fn fail(&mut self, cause: MachineFailure) -> Failed {
         let why = Arc::new(Fatal::StateMachine(cause));
         self.failure = Some(why.clone());
         self.inbox.send(Internal::Failed(why));
@@ -258,7 +258,7 @@ impl<S: StateMachine> Applier<S> {
 
     /// Ends the group: no more jobs follow. Its [`Farewell`] is dropped, which reports the end, once the machine is dropped and no thread writes or receives snapshots of it.
     pub(crate) fn leave(&mut self, mut farewell: Farewell) {
-        self.order.take().inspect(Order::call_off);
+        self.order.take().inspect(SnapshotOrder::call_off);
         if let Some(directory) = &self.shelf.directory {
             self.incoming.call_off(farewell.group, directory);
         }
@@ -377,7 +377,7 @@ impl<S: StateMachine> Applier<S> {
         let view = self.view()?;
         self.save_digest();
         let to = self.shelf.clone();
-        self.order = view.map(|View { cut, meta, call_off, .. }| Order::new(Make { cut, meta, to, call_off }));
+        self.order = view.map(|View { cut, meta, call_off, .. }| SnapshotOrder::new(Make { cut, meta, to, call_off }));
         // The keeper's threads outlive all appliers, so sending does not fail.
         let taken = self.order.as_ref().is_some_and(|order| self.keeper.send(order.clone()).is_ok());
         if !taken {
@@ -386,7 +386,7 @@ impl<S: StateMachine> Applier<S> {
         Ok(())
     }
 
-    fn restore(&mut self, restore: &Restore) -> Result<(), Cause> {
+    fn restore(&mut self, restore: &Restore) -> Result<(), MachineFailure> {
         let Restore { id, meta } = restore;
         let found = self.shelf.directory.as_ref().and_then(|directory| Some((directory.find(*id)?, directory)));
         let (path, directory) = found.ok_or("a snapshot that was received is gone")?;

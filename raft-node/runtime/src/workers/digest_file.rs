@@ -35,7 +35,7 @@ const PIECE: usize = 1 << 20;
 /// The identity of each peer that was found to differ, and the index at which it was.
 pub(crate) type Differing = BTreeMap<NodeId, (u64, LogIndex)>;
 
-type Stored = (u8, u128, u64, u64, u64, u64, Vec<(u64, u64, u64)>);
+type StoredDigest = (u8, u128, u64, u64, u64, u64, Vec<(u64, u64, u64)>);
 
 /// A digest with its file. The applier adds to it, and another thread compares it.
 #[derive(Debug)]
@@ -136,7 +136,7 @@ pub(crate) fn encode(
     differing: &Differing,
 ) -> Vec<u8> {
     let peers = differing.iter().take(MOST_PEERS).map(|(id, (identity, index))| (id.0, *identity, index.0));
-    let stored: Stored = (FORMAT, incarnation, origin.0, last.term.0, last.index.0, sum, peers.collect());
+    let stored: StoredDigest = (FORMAT, incarnation, origin.0, last.term.0, last.index.0, sum, peers.collect());
     // Numbers can always be encoded.
     let mut body = postcard::to_vec(&stored).unwrap_or_default();
     body.resize(SECTOR - 4, 0);
@@ -146,7 +146,7 @@ pub(crate) fn encode(
 /// `None` if the file is damaged, of another format, or was left by another log.
 pub(crate) fn decode(bytes: &[u8], incarnation: u128) -> Option<(Checkpoint, Differing)> {
     let (_, body) = bytes.split_first_chunk().filter(|(crc, body)| **crc == crc32c::crc32c(body).to_be_bytes())?;
-    let (format, owner, origin, term, index, sum, peers): Stored = postcard::from_bytes(body).ok()?;
+    let (format, owner, origin, term, index, sum, peers): StoredDigest = postcard::from_bytes(body).ok()?;
     let checkpoint = Checkpoint { origin: LogIndex(origin), last: LogId::new(Term(term), LogIndex(index)), sum };
     let differing = peers.into_iter().map(|(id, identity, index)| (NodeId(id), (identity, LogIndex(index))));
     (format == FORMAT && owner == incarnation).then(|| (checkpoint, differing.collect()))

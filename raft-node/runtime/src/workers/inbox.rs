@@ -13,18 +13,18 @@ use crate::snapshot::event::{Events, SnapshotEvent};
 
 /// Held by a thread of the node: reports at once that the thread has panicked, and not only when the loop needs it
 /// next.
-pub(crate) struct Guard<'a> {
+pub(crate) struct PanicGuard<'a> {
     thread: &'static str,
     inbox: &'a Inbox,
 }
 
-impl<'a> Guard<'a> {
+impl<'a> PanicGuard<'a> {
     pub(crate) fn new(thread: &'static str, inbox: &'a Inbox) -> Self {
-        Guard { thread, inbox }
+        PanicGuard { thread, inbox }
     }
 }
 
-impl Drop for Guard<'_> {
+impl Drop for PanicGuard<'_> {
     fn drop(&mut self) {
         if std::thread::panicking() {
             self.inbox.send(News::Fatal(Fatal::ThreadLost(self.thread)));

@@ -35,16 +35,16 @@ use crate::snapshot::manager::Task;
 pub(crate) struct Pool(Arc<Threads>);
 
 /// Jobs of many groups, and the callers that the loop has answered itself, in the [outbox](crate::event_loop::outbox).
-pub(crate) struct Batch {
+pub(crate) struct JobBatch {
     /// Known from the first job on.
     pool: Option<Pool>,
     work: Vec<(Arc<Member>, What)>,
     wakeups: Wakeups,
 }
 
-impl Batch {
+impl JobBatch {
     pub(crate) fn new() -> Self {
-        Batch { pool: None, work: Vec::new(), wakeups: Wakeups::among_many() }
+        JobBatch { pool: None, work: Vec::new(), wakeups: Wakeups::among_many() }
     }
 
     /// Queues the jobs, and wakes the callers. `false` when the pool is broken.
@@ -64,8 +64,11 @@ impl Pool {
     /// Has the threads work for a group's state machine.
     pub(crate) fn admit<S: StateMachine>(&self, group: GroupId, applier: Applier<S>) -> Box<dyn Submit> {
         let call_off = applier.call_off();
-        let place =
-            Arc::new(Place { applier: Mutex::new(applier), pending: AtomicUsize::new(0), reads: AtomicUsize::new(0) });
+        let place = Arc::new(MachineSlot {
+            applier: Mutex::new(applier),
+            pending: AtomicUsize::new(0),
+            reads: AtomicUsize::new(0),
+        });
         Box::new(Submitter { member: Member::new(group, place.clone()), place, pool: self.clone(), call_off })
     }
 
@@ -77,21 +80,21 @@ impl Pool {
 
 /// The loop's access to a group's state machine.
 ///
-/// What is put into a [`Batch`] must be sent before any call without that batch.
+/// What is put into a [`JobBatch`] must be sent before any call without that batch.
 pub(crate) trait Submit: Send {
     /// Does the job, or queues it. `false` when the pool is broken.
     ///
     /// `spent` begins anew with each turn of the group: in each, the loop has only so much time for queries.
-    fn submit(&mut self, job: Job, spent: &mut Spent, batch: Option<&mut Batch>) -> bool;
+    fn submit(&mut self, job: Job, spent: &mut Spent, batch: Option<&mut JobBatch>) -> bool;
 
     /// How many reads are queued.
     fn waiting_reads(&self) -> usize;
 
     /// Queues a task for a snapshot, behind the jobs. `false` when the pool is broken.
-    fn order(&mut self, task: Task, batch: Option<&mut Batch>) -> bool;
+    fn order(&mut self, task: Task, batch: Option<&mut JobBatch>) -> bool;
 
     /// The same for upkeep.
-    fn keep_up(&mut self, upkeep: Upkeep, batch: Option<&mut Batch>) -> bool;
+    fn keep_up(&mut self, upkeep: Upkeep, batch: Option<&mut JobBatch>) -> bool;
 
     /// Drops the machine when all queued jobs are done, and then passes on the farewell.
     ///
@@ -100,7 +103,7 @@ pub(crate) trait Submit: Send {
 }
 
 /// A state machine, shared by the loop and the threads.
-struct Place<S> {
+struct MachineSlot<S> {
     applier: Mutex<Applier<S>>,
     /// Jobs that are queued or being done on a thread.
     pending: AtomicUsize,
@@ -109,7 +112,7 @@ struct Place<S> {
 }
 
 struct Submitter<S> {
-    place: Arc<Place<S>>,
+    place: Arc<MachineSlot<S>>,
     member: Arc<Member>,
     pool: Pool,
     /// Breaks off a restore of the machine.
@@ -117,8 +120,8 @@ struct Submitter<S> {
 }
 
 impl<S: StateMachine> Submit for Submitter<S> {
-    fn submit(&mut self, mut job: Job, spent: &mut Spent, mut batch: Option<&mut Batch>) -> bool {
-        let Place { applier, pending, reads } = &*self.place;
+    fn submit(&mut self, mut job: Job, spent: &mut Spent, mut batch: Option<&mut JobBatch>) -> bool {
+        let MachineSlot { applier, pending, reads } = &*self.place;
         if pending.load(Ordering::Acquire) == 0
             && let Some(mut applier) = applier.try_lock()
             && !applier.is_over()
@@ -147,12 +150,12 @@ impl<S: StateMachine> Submit for Submitter<S> {
         self.place.reads.load(Ordering::Relaxed)
     }
 
-    fn order(&mut self, task: Task, batch: Option<&mut Batch>) -> bool {
+    fn order(&mut self, task: Task, batch: Option<&mut JobBatch>) -> bool {
         self.place.pending.fetch_add(1, Ordering::AcqRel);
         self.send(What::Task(task), batch)
     }
 
-    fn keep_up(&mut self, upkeep: Upkeep, batch: Option<&mut Batch>) -> bool {
+    fn keep_up(&mut self, upkeep: Upkeep, batch: Option<&mut JobBatch>) -> bool {
         self.place.pending.fetch_add(1, Ordering::AcqRel);
         self.send(What::Upkeep(upkeep), batch)
     }
@@ -175,7 +178,7 @@ fn reads_in(job: &Job) -> usize {
 }
 
 impl<S: StateMachine> Submitter<S> {
-    fn send(&self, what: What, batch: Option<&mut Batch>) -> bool {
+    fn send(&self, what: What, batch: Option<&mut JobBatch>) -> bool {
         let Some(batch) = batch else { return self.pool.send(&self.member, what) };
         batch.pool.get_or_insert_with(|| self.pool.clone());
         batch.work.push((self.member.clone(), what));
@@ -183,7 +186,7 @@ impl<S: StateMachine> Submitter<S> {
     }
 }
 
-impl<S: StateMachine> Served for Place<S> {
+impl<S: StateMachine> Served for MachineSlot<S> {
     fn job(&self, job: Job) -> Option<Job> {
         let reads = reads_in(&job);
         let rest = match (self.lock(), job) {
@@ -226,7 +229,7 @@ impl<S: StateMachine> Served for Place<S> {
     }
 }
 
-impl<S> Place<S> {
+impl<S> MachineSlot<S> {
     fn lock(&self) -> MutexGuard<'_, Applier<S>> {
         self.applier.lock()
     }

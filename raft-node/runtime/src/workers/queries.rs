@@ -27,7 +27,7 @@ const MAX_INLINE_ANSWER_BYTES: usize = 256 << 10;
 /// Time slice for queries on an applier thread, after which other jobs get their turn.
 pub(crate) const QUERIES_WITHIN: Duration = Duration::from_millis(1);
 
-/// Longest answer that is [held](Held) back, and the most bytes of all of them.
+/// Longest answer that is [held](HeldAnswers) back, and the most bytes of all of them.
 const SHORT: usize = 1 << 10;
 const HELD_BYTES: usize = 8 << 10;
 
@@ -71,7 +71,7 @@ pub(crate) fn answer_briefly<S: StateMachine>(
     if spent.queries + reads.len() > QUERIES_AT_ONCE {
         spent.since.get_or_insert_with(Instant::now);
     }
-    let (mut asked, mut outcome, mut held) = (0, Ok(true), Held::default());
+    let (mut asked, mut outcome, mut held) = (0, Ok(true), HeldAnswers::default());
     while asked < reads.len() && !spent.is_enough() {
         if asked.is_multiple_of(QUERIES_AHEAD) && reads.len() - asked > 1 {
             let next = reads[asked..].iter().take(QUERIES_AHEAD).map(|read| &read.query[..]);
@@ -124,13 +124,13 @@ pub(crate) fn trimmed(mut reads: Vec<ReadRequest>) -> Vec<ReadRequest> {
 
 /// Short answers that wait to be handed over together: to copy one costs less than to take its sink's lock. They are on the stack, so a group needs no memory for them.
 #[derive(Default)]
-struct Held {
+struct HeldAnswers {
     bytes: SmallVec<u8, HELD_BYTES>,
     /// Where each answer ends in `bytes`.
     ends: SmallVec<usize, QUERIES_AHEAD>,
 }
 
-impl Held {
+impl HeldAnswers {
     /// Returns `false`, and adds nothing, if the answer is not short or there is no room for it.
     #[inline]
     fn add(&mut self, answer: &[u8]) -> bool {

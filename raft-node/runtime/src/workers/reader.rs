@@ -6,7 +6,7 @@ use std::thread::{Builder, JoinHandle};
 use raft_core::{Fetch, Input};
 use raft_storage::StorageReader;
 
-use super::inbox::{Guard, Inbox, Internal, News};
+use super::inbox::{Inbox, Internal, News, PanicGuard};
 use crate::base::error::Fatal;
 use crate::base::requests::request::Life;
 
@@ -17,7 +17,7 @@ pub(crate) type Question = (Life, Fetch);
 pub(crate) fn spawn<R: StorageReader>(storage: R, inbox: Inbox) -> std::io::Result<(Sender<Question>, JoinHandle<()>)> {
     let (sender, queue) = channel::<Question>();
     let thread = Builder::new().name("raft-reader".into()).spawn(move || {
-        let _guard = Guard::new("reader", &inbox);
+        let _guard = PanicGuard::new("reader", &inbox);
         while let Ok((life, Fetch { id, first, last, max_bytes })) = queue.recv() {
             match storage.entries(life.group, first, last, max_bytes) {
                 Ok(entries) => inbox.send(News::Group(life, Internal::Core(Input::Fetched { id, entries }))),

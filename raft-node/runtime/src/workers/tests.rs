@@ -17,7 +17,7 @@ use tokio::runtime::Builder;
 
 use super::applier::{Applier, Job, Start};
 use super::inbox::Inbox;
-use super::pool::{Batch, Pool};
+use super::pool::{JobBatch, Pool};
 use super::queries::Spent;
 use crate::base::requests::reply::{Awaited, Delivery, Flusher, OneShot, Outcome, Responder};
 use crate::base::requests::request::ReadRequest;
@@ -156,7 +156,7 @@ fn so_does_the_first_of_many_that_read() {
 #[test]
 fn so_does_the_first_caller_of_many_groups() {
     let each_in_its_group = |responders: Vec<Responder>| {
-        let mut batch = Batch::new();
+        let mut batch = JobBatch::new();
         let Job::Query(reads) = queries(responders) else { panic!("they are queries") };
         reads.into_iter().for_each(|read| on_the_loop(Job::Query(vec![read]), Some(&mut batch)));
         assert!(batch.send());
@@ -165,7 +165,7 @@ fn so_does_the_first_caller_of_many_groups() {
 }
 
 /// Has a new group answer queries promptly.
-fn on_the_loop(queries: Job, batch: Option<&mut Batch>) {
+fn on_the_loop(queries: Job, batch: Option<&mut JobBatch>) {
     let (pool, _) = Pool::spawn(1).unwrap();
     let mut group = pool.admit(GroupId::FIRST, applier(Echo::default()));
     assert!(group.submit(queries, &mut Spent::among(1), batch));

@@ -14,7 +14,7 @@ use smallvec::SmallVec;
 use tokio::sync::oneshot;
 
 use super::chores::{Chore, Found};
-use super::inbox::{Guard, Inbox, News};
+use super::inbox::{Inbox, News, PanicGuard};
 use crate::base::error::{Fatal, StartError};
 use crate::base::metrics::durations::Durations;
 use crate::base::metrics::timings::Timings;
@@ -134,7 +134,7 @@ fn write_at_once<S: Storage>(storage: &mut S, inbox: &Inbox, watch: &Watch, grou
 fn run<S: Storage>(storage: &Mutex<S>, queue: &Receiver<Order>, inbox: &Inbox, watch: &Watch) {
     let mut batch: Vec<(GroupId, Write)> = Vec::new();
     let mut last: Vec<(Life, WriteSeq)> = Vec::new();
-    let _guard = Guard::new("writer", inbox);
+    let _guard = PanicGuard::new("writer", inbox);
     while let Ok(first) = queue.recv() {
         let (mut question, mut bytes) = (None, 0);
         // Group commit: whatever has come in since the last sync, for any group, shares the next one.

@@ -170,7 +170,7 @@ impl<A: Replicated> Shards<A> {
     ) -> Result<Result<(Backup, u32), Failure>, ReplicaError> {
         if node != self.id() {
             let forwarder = self.host.groups.home_router().forwarder.clone();
-            let source = Source { forwarder, runtime: Handle::current(), node, group: shard.group(generation) };
+            let source = RemoteCopy { forwarder, runtime: Handle::current(), node, group: shard.group(generation) };
             return blocking(move || write(&folder, shard, |out| source.fetch(out))).await;
         }
         let view = async {
@@ -260,14 +260,14 @@ impl Write for Noting<'_> {
 }
 
 /// The copy of a shard at another node.
-struct Source {
+struct RemoteCopy {
     forwarder: Forwarder,
     runtime: Handle,
     node: NodeId,
     group: GroupId,
 }
 
-impl Source {
+impl RemoteCopy {
     /// Blocks the calling thread.
     fn fetch(&self, out: &mut dyn Write) -> io::Result<()> {
         let mut piece = BackupPiece::first(rand::random(), false);

@@ -5,7 +5,7 @@ use futures_util::{StreamExt as _, stream};
 use raft_core::NodeId;
 use raft_node::client::Client;
 use raft_node::client::protocol::NodeStatus;
-use raft_node_runtime::cluster::status::shards::Group;
+use raft_node_runtime::cluster::status::shards::ShardGroup;
 
 use super::can_stop;
 use crate::cli::shards::{Answers, Survey};
@@ -50,7 +50,7 @@ pub(super) async fn check(
 
 /// Fails if the shard may not go on without node `id`. A copy that has failed gives no status, and one that is empty does not
 /// follow the leader, so neither counts.
-fn judge(id: NodeId, group: &Group, answers: &Answers) -> Result<()> {
+fn judge(id: NodeId, group: &ShardGroup, answers: &Answers) -> Result<()> {
     let Some(leader) = can_stop::leader(answers) else {
         let is_member = answers.values().flatten().any(|status| status.members.contains_key(&id));
         ensure!(!is_member && !group.holders.contains(&id), "no copy that answers leads");
@@ -86,7 +86,7 @@ mod tests {
         let mut copies = Vec::from(nodes.map(status));
         change(&mut copies);
         let answers = copies.into_iter().map(|status| (status.node, Ok(status))).collect();
-        let group = Group {
+        let group = ShardGroup {
             shard: ShardId(7),
             generation: 1,
             wanted: nodes.into(),

@@ -19,13 +19,13 @@ const INTERVAL: Duration = Duration::from_secs(1);
 
 /// What a node's clock showed at some moment between the question and the arrival of the answer.
 #[derive(Clone, Copy)]
-struct Answer {
+struct ClockReading {
     clock: Reading,
     delay: Duration,
 }
 
-impl Answer {
-    fn has_jumped_since(self, earlier: Answer) -> bool {
+impl ClockReading {
+    fn has_jumped_since(self, earlier: ClockReading) -> bool {
         let expected = earlier.clock.carried_to(self.clock.at);
         expected.abs_diff(self.clock.time) > TOLERANCE + self.delay.max(earlier.delay)
     }
@@ -34,7 +34,7 @@ impl Answer {
 /// Asks the members of the `home` group for their clocks, for ever. Sends to `jumps` when one has jumped or is new.
 pub(crate) async fn watch(home: &Router, own: &Clock, jumps: watch::Sender<()>) {
     // A clock is compared with its reading at the last jump, so that a drift adds up.
-    let mut known = BTreeMap::<NodeId, Answer>::new();
+    let mut known = BTreeMap::<NodeId, ClockReading>::new();
     loop {
         let members = home.raft.watch().borrow().membership.members();
         known.retain(|node, _| members.contains(node));
@@ -55,11 +55,11 @@ pub(crate) async fn watch(home: &Router, own: &Clock, jumps: watch::Sender<()>) 
     }
 }
 
-async fn ask(home: &Router, own: &Clock, node: NodeId) -> Option<Answer> {
+async fn ask(home: &Router, own: &Clock, node: NodeId) -> Option<ClockReading> {
     if node == home.raft.id() {
-        return Some(Answer { clock: own.read(), delay: Duration::ZERO });
+        return Some(ClockReading { clock: own.read(), delay: Duration::ZERO });
     }
     let asked = Instant::now();
     let found = status::fetch(&home.forwarder, node, (asked + INTERVAL).into()).await.ok()?;
-    Some(Answer { clock: Reading { time: Facts::of(&found).clock?, at: Instant::now() }, delay: asked.elapsed() })
+    Some(ClockReading { clock: Reading { time: Facts::of(&found).clock?, at: Instant::now() }, delay: asked.elapsed() })
 }

@@ -98,7 +98,7 @@ impl<A: Application> Clients<A> {
 mod tests {
     use raft_node_api::joining::{addition, promotion, update};
     use raft_node_api::{MemberInfo, ShardId};
-    use raft_node_runtime::cluster::status::shards::Group;
+    use raft_node_runtime::cluster::status::shards::ShardGroup;
 
     use super::*;
 
@@ -107,8 +107,13 @@ mod tests {
         // Nodes 1 to 3 vote. Node 1 has a copy, and node 4 is to get one when it is a member again.
         let ids = |ids: &[u64]| ids.iter().copied().map(NodeId).collect::<Vec<_>>();
         let members = Membership::of_voters(ids(&[1, 2, 3]));
-        let group =
-            Group { shard: ShardId(7), generation: 1, wanted: ids(&[1, 4]), voters: ids(&[1]), holders: ids(&[1, 4]) };
+        let group = ShardGroup {
+            shard: ShardId(7),
+            generation: 1,
+            wanted: ids(&[1, 4]),
+            voters: ids(&[1]),
+            holders: ids(&[1, 4]),
+        };
         let report = Report { groups: vec![group], ..Report::default() };
         let found = HasCopy { node: NodeId(1), shard: ShardId(7) };
         let none = MemberChange::default;

@@ -13,7 +13,7 @@ use raft_node_runtime::server::Ticket;
 
 use super::{Clients, refuse};
 use crate::application::format;
-use crate::application::owners::{FIRST_OWNER, Owner};
+use crate::application::owners::{FIRST_OWNER, SessionOwner};
 use crate::application::replicated::Application;
 use crate::error::ReplicaError;
 use crate::port::rights::guarded;
@@ -78,7 +78,7 @@ impl<A: Application> Clients<A> {
         if !self.leads() {
             return writes.into_iter().for_each(|(ticket, _)| self.redirect(ticket));
         }
-        let owner = Owner::named(first.caller());
+        let owner = SessionOwner::named(first.caller());
         let mut proposals = Vec::with_capacity(writes.len());
         for (ticket, body) in writes {
             let allowed = match self.allow(ticket.caller(), &body) {
@@ -131,7 +131,7 @@ impl<A: Application> Clients<A> {
     }
 
     /// Waits for the members' versions, and opens the session or looks up its owner, unless this node ceases to lead.
-    async fn submit_slowly(self: Arc<Self>, ticket: Ticket, owner: Owner, allowed: Allowed) {
+    async fn submit_slowly(self: Arc<Self>, ticket: Ticket, owner: SessionOwner, allowed: Allowed) {
         let raft = &self.router.raft;
         let mut leader = raft.leader();
         let deposed = async { drop(leader.wait_for(|leader| *leader != Some(raft.id())).await) };
@@ -140,8 +140,8 @@ impl<A: Application> Clients<A> {
             () = deposed => Err(Obstacle::Node(RequestError::NotLeader { hint: None })),
         };
         match next {
-            Ok(Next::Propose(entry)) => raft.propose_batch(vec![ticket.propose(entry)]),
-            Ok(Next::Tell(answer)) => ticket.respond(&Response::Done(answer.encode().into())),
+            Ok(WriteStep::Propose(entry)) => raft.propose_batch(vec![ticket.propose(entry)]),
+            Ok(WriteStep::Tell(answer)) => ticket.respond(&Response::Done(answer.encode().into())),
             Err(Obstacle::Call(refusal)) => refuse(ticket, refusal),
             Err(Obstacle::Node(busy @ RequestError::Busy { .. })) => ticket.fail(busy),
             // Whatever became of the step that has failed, the client's command was not proposed.
@@ -149,7 +149,7 @@ impl<A: Application> Clients<A> {
         }
     }
 
-    async fn prepare(&self, owner: Owner, allowed: &Allowed) -> Result<Next, Obstacle> {
+    async fn prepare(&self, owner: SessionOwner, allowed: &Allowed) -> Result<WriteStep, Obstacle> {
         let raft = &self.router.raft;
         if !self.is_required(allowed.checked.version) {
             // Boxed: the future is large and rarely needed.
@@ -163,16 +163,16 @@ impl<A: Application> Clients<A> {
             }
             let session =
                 self.owners.open(raft, owner).await?.ok_or_else(|| later("a new session has ended at once"))?;
-            return Ok(Next::Tell(SessionAnswer::Opened { session }));
+            return Ok(WriteStep::Tell(SessionAnswer::Opened { session }));
         };
         if self.owners.look_up(raft, place.session).await? != Some(owner) {
-            return Ok(Next::Tell(SessionAnswer::Refused(Refused::SessionExpired)));
+            return Ok(WriteStep::Tell(SessionAnswer::Refused(Refused::SessionExpired)));
         }
-        Ok(Next::Propose(self.entry(place, allowed)?))
+        Ok(WriteStep::Propose(self.entry(place, allowed)?))
     }
 }
 
-enum Next {
+enum WriteStep {
     Propose(Bytes),
     Tell(SessionAnswer<'static>),
 }

@@ -22,7 +22,7 @@ async fn a_leader_that_has_not_heard_a_majority_proposes_nothing() {
     let node = cluster.leader().await.unwrap();
     node.submit(Command::Note(1)).await.unwrap();
 
-    node.node.shared.clock.doubt_for(HOUR);
+    node.member.shared.clock.doubt_for(HOUR);
     let error = node.submit(Command::Note(2)).await.unwrap_err();
     assert_matches!(error, ReplicaError::Unavailable(why) if why.contains("clocks of a majority"));
     assert_eq!(node.read(|alarms| alarms.notes.clone()).await.unwrap(), [1]);
@@ -50,7 +50,7 @@ async fn a_group_with_a_deadline_sleeps_without_hearing_clocks_and_wakes_in_time
     }
     wait_until_rung(&copies[0], &[1]).await;
     for copy in &copies {
-        let clock = &copy.node.shared.clock;
+        let clock = &copy.member.shared.clock;
         let sleeps = async || copy.raft().status().await.unwrap().quiesced && !clock.has_recent_hearing();
         eventually("the group sleeps", sleeps).await;
     }

@@ -24,7 +24,7 @@ async fn a_task_begins_when_the_earlier_commands_are_applied() {
 
     let (tell, mut begun) = mpsc::unbounded_channel();
     tokio::spawn(node.clone().while_leading(move |leadership| {
-        std::future::ready(tell.send(leadership.replica().node.shared.feed.state_index()))
+        std::future::ready(tell.send(leadership.replica().member.shared.feed.state_index()))
     }));
     eventually("the task begins, or proposes an entry", async || {
         !begun.is_empty() || node.raft().status().await.unwrap().last_log.index > index

@@ -37,7 +37,7 @@ pub const MEMBER_UNFINISHED: &str = "member.tmp";
 pub const FOUNDING: &str = "founding";
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Kind {
+enum EntryRole {
     /// A folder with the node's state. A repair sets it aside.
     Folder,
     /// A file that belongs to that state. A repair sets it aside, too.
@@ -47,30 +47,30 @@ enum Kind {
 }
 
 /// The names that any node may have, in the order in which a repair sets it aside.
-const TABLE: [(&str, Kind); 21] = [
-    (LOG, Kind::Folder),
-    (KV, Kind::Folder),
-    (STATE, Kind::Folder),
-    (GROUPS, Kind::Folder),
-    (SNAPSHOTS, Kind::Folder),
-    (MARK, Kind::File),
+const TABLE: [(&str, EntryRole); 21] = [
+    (LOG, EntryRole::Folder),
+    (KV, EntryRole::Folder),
+    (STATE, EntryRole::Folder),
+    (GROUPS, EntryRole::Folder),
+    (SNAPSHOTS, EntryRole::Folder),
+    (MARK, EntryRole::File),
     // `raft-storage` derives this name from that of the mark.
-    ("log.mark.tmp", Kind::File),
-    (DIGEST, Kind::File),
-    (STALE, Kind::File),
-    (NEW_CLUSTER, Kind::File),
-    (RECOVERING, Kind::File),
-    (DAMAGED, Kind::File),
-    (DIVERGED, Kind::Kept),
-    (REPLICA, Kind::Kept),
-    (REPLICA_UNFINISHED, Kind::Kept),
-    (MEMBER, Kind::Kept),
-    (MEMBER_UNFINISHED, Kind::Kept),
-    (FOUNDING, Kind::Kept),
-    ("founding.tmp", Kind::Kept),
+    ("log.mark.tmp", EntryRole::File),
+    (DIGEST, EntryRole::File),
+    (STALE, EntryRole::File),
+    (NEW_CLUSTER, EntryRole::File),
+    (RECOVERING, EntryRole::File),
+    (DAMAGED, EntryRole::File),
+    (DIVERGED, EntryRole::Kept),
+    (REPLICA, EntryRole::Kept),
+    (REPLICA_UNFINISHED, EntryRole::Kept),
+    (MEMBER, EntryRole::Kept),
+    (MEMBER_UNFINISHED, EntryRole::Kept),
+    (FOUNDING, EntryRole::Kept),
+    ("founding.tmp", EntryRole::Kept),
     // `raft-net` names this file.
-    ("quic.keys", Kind::Kept),
-    (LOST_AND_FOUND, Kind::Kept),
+    ("quic.keys", EntryRole::Kept),
+    (LOST_AND_FOUND, EntryRole::Kept),
 ];
 
 /// The directory may be the root of a file system.
@@ -78,7 +78,7 @@ pub const LOST_AND_FOUND: &str = "lost+found";
 
 /// The folders with the node's state.
 pub fn folders() -> impl Iterator<Item = &'static str> {
-    TABLE.into_iter().filter(|(_, kind)| *kind == Kind::Folder).map(|(name, _)| name)
+    TABLE.into_iter().filter(|(_, kind)| *kind == EntryRole::Folder).map(|(name, _)| name)
 }
 
 /// The files that a program keeps in the data directory, beside those that any node may have.
@@ -93,13 +93,13 @@ pub struct Layout {
 impl Layout {
     /// The folders and files that a repair sets aside, the log first.
     pub fn set_aside(self) -> impl Iterator<Item = &'static str> {
-        let common = TABLE.into_iter().filter(|(_, kind)| *kind != Kind::Kept).map(|(name, _)| name);
+        let common = TABLE.into_iter().filter(|(_, kind)| *kind != EntryRole::Kept).map(|(name, _)| name);
         common.chain(self.state.iter().copied())
     }
 
     /// All that a directory may hold which is the node's alone, the log first.
     pub fn names(self) -> impl Iterator<Item = &'static str> {
-        let common = TABLE.into_iter().filter(|(_, kind)| *kind == Kind::Kept).map(|(name, _)| name);
+        let common = TABLE.into_iter().filter(|(_, kind)| *kind == EntryRole::Kept).map(|(name, _)| name);
         self.set_aside().chain(common).chain(self.kept.iter().copied())
     }
 }

@@ -22,12 +22,12 @@ pub struct Change {
     user: String,
     address: Option<String>,
     description: String,
-    outcome: Outcome,
+    outcome: ChangeOutcome,
 }
 
 /// What has come of a [`Change`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Outcome {
+pub enum ChangeOutcome {
     /// It has taken effect.
     Made,
     /// Nothing has changed, so there is no line.
@@ -43,12 +43,12 @@ impl Change {
             user: requester.shown_user(),
             address: requester.shown_address(),
             description,
-            outcome: Outcome::Unknown,
+            outcome: ChangeOutcome::Unknown,
         }
     }
 
     /// Writes the line for this `outcome`.
-    pub fn end(mut self, outcome: Outcome) {
+    pub fn end(mut self, outcome: ChangeOutcome) {
         self.outcome = outcome;
     }
 }
@@ -57,9 +57,11 @@ impl Drop for Change {
     fn drop(&mut self) {
         let Change { user, address, description: change, outcome } = &*self;
         match outcome {
-            Outcome::Made => tracing::info!(target: "audit", user, address, change, "change made"),
-            Outcome::Unknown => tracing::warn!(target: "audit", user, address, change, "change with unknown outcome"),
-            Outcome::Refused => {}
+            ChangeOutcome::Made => tracing::info!(target: "audit", user, address, change, "change made"),
+            ChangeOutcome::Unknown => {
+                tracing::warn!(target: "audit", user, address, change, "change with unknown outcome")
+            }
+            ChangeOutcome::Refused => {}
         }
     }
 }

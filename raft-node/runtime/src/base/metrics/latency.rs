@@ -11,16 +11,16 @@ use super::durations::Durations;
 /// Samples the latency of a group's writes, one entry at a time. The loop picks the entry, and the applier ends the
 /// measurement, since the loop does not hear of each answer.
 #[derive(Debug, Default)]
-pub(crate) struct Latency(Mutex<State>);
+pub(crate) struct Latency(Mutex<LatencyState>);
 
 #[derive(Debug, Default)]
-struct State {
+struct LatencyState {
     answered: LogIndex,
-    followed: Option<Followed>,
+    followed: Option<SampledEntry>,
 }
 
 #[derive(Debug)]
-struct Followed {
+struct SampledEntry {
     index: LogIndex,
     since: Instant,
     durations: Arc<Durations>,
@@ -31,7 +31,7 @@ impl Latency {
     pub(crate) fn follow(&self, index: LogIndex, durations: &Arc<Durations>) {
         let mut state = self.0.lock();
         if state.followed.is_none() && index > state.answered {
-            state.followed = Some(Followed { index, since: Instant::now(), durations: durations.clone() });
+            state.followed = Some(SampledEntry { index, since: Instant::now(), durations: durations.clone() });
         }
     }
 

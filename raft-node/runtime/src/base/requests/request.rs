@@ -46,14 +46,14 @@ pub struct ReadRequest {
 }
 
 /// Requests that are sent together. A single one, as from a program that waits for each outcome, takes no allocation.
-pub(crate) type Batch<T> = SmallVec<T, 1>;
+pub(crate) type RequestBatch<T> = SmallVec<T, 1>;
 
 /// A request from a handle to its group.
 #[derive(Debug)]
 pub(crate) enum Request {
     /// `asked`: when the proposals were made, for [`Timings`](crate::Timings) only.
     Propose {
-        proposals: Batch<Proposal>,
+        proposals: RequestBatch<Proposal>,
         asked: Option<u64>,
     },
     Start {
@@ -63,7 +63,7 @@ pub(crate) enum Request {
         responder: Responder,
         placed: oneshot::Sender<Result<Proposed, RequestError>>,
     },
-    Read(Batch<ReadRequest>),
+    Read(RequestBatch<ReadRequest>),
     ChangeMembership {
         /// Boxed, so that the other requests take less room in the queue.
         change: Box<MembershipChange>,

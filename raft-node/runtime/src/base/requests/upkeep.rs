@@ -6,8 +6,8 @@ use std::fmt;
 use raft_node_api::StateMachine;
 use tokio::sync::oneshot;
 
-type Cause = Box<dyn std::error::Error + Send + Sync>;
-type Work = dyn FnOnce(&mut dyn Any) -> Result<(), Cause> + Send;
+type MachineError = Box<dyn std::error::Error + Send + Sync>;
+type Work = dyn FnOnce(&mut dyn Any) -> Result<(), MachineError> + Send;
 
 /// Hides the type of the machine, which neither the handle nor the loop knows.
 pub(crate) struct Upkeep(Box<Work>);
@@ -18,7 +18,7 @@ impl Upkeep {
         work: impl FnOnce(&mut M) -> Result<T, M::Error> + Send + 'static,
     ) -> (Self, oneshot::Receiver<T>) {
         let (done, outcome) = oneshot::channel();
-        let on_any = move |machine: &mut dyn Any| -> Result<(), Cause> {
+        let on_any = move |machine: &mut dyn Any| -> Result<(), MachineError> {
             let machine = machine.downcast_mut().ok_or_else(|| format!("it got upkeep for a {}", type_name::<M>()))?;
             // The caller may be gone.
             let _ = done.send(work(machine)?);
@@ -27,7 +27,7 @@ impl Upkeep {
         (Upkeep(Box::new(on_any)), outcome)
     }
 
-    pub(crate) fn run(self, machine: &mut impl StateMachine) -> Result<(), Cause> {
+    pub(crate) fn run(self, machine: &mut impl StateMachine) -> Result<(), MachineError> {
         (self.0)(machine)
     }
 }

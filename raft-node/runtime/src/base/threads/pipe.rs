@@ -18,7 +18,7 @@ pub(crate) fn pipe<T>(
     let (sender, pieces) = sync_channel(2);
     thread::scope(|scope| {
         thread::Builder::new().name("raft-pipe".into()).spawn_scoped(scope, move || {
-            let mut out = BufWriter::with_capacity(PIECE, Writer(&sender));
+            let mut out = BufWriter::with_capacity(PIECE, PipeWriter(&sender));
             let written = write(&mut out).and_then(|()| out.flush());
             drop(out);
             // The reader may be gone.
@@ -29,9 +29,9 @@ pub(crate) fn pipe<T>(
     })
 }
 
-struct Writer<'a>(&'a SyncSender<io::Result<Vec<u8>>>);
+struct PipeWriter<'a>(&'a SyncSender<io::Result<Vec<u8>>>);
 
-impl Write for Writer<'_> {
+impl Write for PipeWriter<'_> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         if !bytes.is_empty() {
             self.0.send(Ok(bytes.to_vec())).map_err(|_| io::ErrorKind::BrokenPipe)?;

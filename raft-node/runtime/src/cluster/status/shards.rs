@@ -25,7 +25,7 @@ pub fn is_query(request: &Request) -> bool {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Report {
     /// The present generation of each shard in the map, and the groups that nodes keep although the map lacks them.
-    pub groups: Vec<Group>,
+    pub groups: Vec<ShardGroup>,
     /// The worst first.
     pub problems: Vec<Problem>,
     /// How many further problems the node sees.
@@ -34,7 +34,7 @@ pub struct Report {
 
 /// The Raft group of a shard, as the map knows it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Group {
+pub struct ShardGroup {
     pub shard: ShardId,
     pub generation: u32,
     /// Where the copies should be.
@@ -74,7 +74,7 @@ pub struct HasCopy {
     pub shard: ShardId,
 }
 
-impl Group {
+impl ShardGroup {
     pub fn id(&self) -> GroupId {
         self.shard.group(self.generation)
     }
@@ -116,7 +116,8 @@ mod tests {
     #[test]
     fn the_answer_is_fixed_and_its_texts_are_harmless() {
         let nodes = |id| vec![NodeId(id)];
-        let group = Group { shard: ShardId(7), generation: 2, wanted: nodes(3), voters: nodes(4), holders: nodes(5) };
+        let group =
+            ShardGroup { shard: ShardId(7), generation: 2, wanted: nodes(3), voters: nodes(4), holders: nodes(5) };
         let problem =
             Problem { shard: ShardId(7), kind: "k".into(), text: "\x1b".into(), remedy: "r".into(), is_outage: true };
         let report = Report { groups: vec![group], problems: vec![problem], omitted: 9 };

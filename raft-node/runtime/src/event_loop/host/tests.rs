@@ -18,13 +18,13 @@ use crate::base::defaults;
 use crate::base::error::StartError;
 use crate::event_loop::open::{self, Plan};
 use crate::event_loop::outbox::Outbox;
-use crate::event_loop::ports::Desk;
+use crate::event_loop::ports::DriverPorts;
 use crate::event_loop::wiring::{Ends, Parts, Site, wire};
 use crate::peers::member::identity_of;
 use crate::snapshot::manager::Task;
 use crate::snapshot::policy::SnapshotPolicy;
 use crate::workers::applier::Job;
-use crate::workers::pool::{Batch, Submit};
+use crate::workers::pool::{JobBatch, Submit};
 use crate::workers::shutdown::Farewell;
 use crate::workers::writer::{Begin, Scribe};
 
@@ -346,13 +346,13 @@ async fn the_end_of_a_group_does_not_overtake_its_jobs_in_the_outbox() {
 struct OnlyBatches;
 
 impl Submit for OnlyBatches {
-    fn submit(&mut self, _: Job, _: &mut Spent, batch: Option<&mut Batch>) -> bool {
+    fn submit(&mut self, _: Job, _: &mut Spent, batch: Option<&mut JobBatch>) -> bool {
         batch.is_some()
     }
-    fn order(&mut self, _: Task, batch: Option<&mut Batch>) -> bool {
+    fn order(&mut self, _: Task, batch: Option<&mut JobBatch>) -> bool {
         batch.is_some()
     }
-    fn keep_up(&mut self, _: crate::base::requests::upkeep::Upkeep, batch: Option<&mut Batch>) -> bool {
+    fn keep_up(&mut self, _: crate::base::requests::upkeep::Upkeep, batch: Option<&mut JobBatch>) -> bool {
         batch.is_some()
     }
     fn waiting_reads(&self) -> usize {
@@ -368,7 +368,7 @@ async fn tasks_go_through_the_outbox_as_jobs_do() {
         let mut opened = open_group(host, Leaving::default());
         opened.group.own.applier = Box::new(OnlyBatches);
         host.outlets.outbox.open(usize::MAX);
-        let mut desk = Desk { node: &mut host.outlets, own: &mut opened.group.own };
+        let mut desk = DriverPorts { node: &mut host.outlets, own: &mut opened.group.own };
         desk.apply(Job::Query(Vec::new()));
         desk.order(Some(Task::Cut));
         host.outlets.lost

@@ -142,23 +142,28 @@ fn an_empty_founder_is_kept_out_by_a_cluster_that_has_committed_and_does_not_adm
 fn a_member_stops_only_for_a_recovered_node_at_an_admitted_address_and_for_good_only_if_it_is_informed() {
     let recovered = Answer { has_committed: true, admits: false, was_recovered: true };
     let (since_led, since_start) = (None, Duration::ZERO);
-    let led = Place { is_committed: true, is_admitted: true, has_caught_up: Some(true), since_led, since_start };
-    let late = Place { since_start: LEADER_HEARD_WITHIN, ..led };
-    let alone = Place { has_caught_up: None, ..late };
+    let led = KnownAddress { is_committed: true, is_admitted: true, has_caught_up: Some(true), since_led, since_start };
+    let late = KnownAddress { since_start: LEADER_HEARD_WITHIN, ..led };
+    let alone = KnownAddress { has_caught_up: None, ..late };
     for (case, answer, place, expected) in [
         ("the former majority", recovered, led, Some(Stop::ForGood)),
         ("another cluster", Answer { was_recovered: false, ..recovered }, led, None),
-        ("a copy elsewhere", recovered, Place { is_committed: false, ..led }, None),
-        ("a copy whose address was added", recovered, Place { is_admitted: false, ..led }, None),
-        ("it may have missed a move", recovered, Place { has_caught_up: Some(false), ..late }, None),
-        ("it has just started", recovered, Place { has_caught_up: None, ..led }, None),
+        ("a copy elsewhere", recovered, KnownAddress { is_committed: false, ..led }, None),
+        ("a copy whose address was added", recovered, KnownAddress { is_admitted: false, ..led }, None),
+        ("it may have missed a move", recovered, KnownAddress { has_caught_up: Some(false), ..late }, None),
+        ("it has just started", recovered, KnownAddress { has_caught_up: None, ..led }, None),
         (
             "its leader has just stopped",
             recovered,
-            Place { since_led: Some(Duration::ZERO), ..alone },
+            KnownAddress { since_led: Some(Duration::ZERO), ..alone },
             Some(Stop::ForGood),
         ),
-        ("it was cut off", recovered, Place { since_led: Some(LEADER_HEARD_WITHIN), ..alone }, Some(Stop::ForNow)),
+        (
+            "it was cut off",
+            recovered,
+            KnownAddress { since_led: Some(LEADER_HEARD_WITHIN), ..alone },
+            Some(Stop::ForNow),
+        ),
         ("it has had no leader", recovered, alone, Some(Stop::ForNow)),
     ] {
         assert_eq!(stops_for_recovery(answer, place), expected, "{case}");

@@ -10,7 +10,7 @@ use super::super::directory::tests::arrive;
 use super::super::file::FileWriter;
 use super::super::holds::tests::follower;
 use super::super::policy::SnapshotPolicy;
-use super::super::writers::{self, Make, Order};
+use super::super::writers::{self, Make, SnapshotOrder};
 use super::*;
 use crate::base::threads::cancel::CallOff;
 use crate::base::threads::liveness::Presence;
@@ -426,7 +426,7 @@ impl Refused {
         }
         let (orders, threads) = writers::spawn().unwrap();
         let (to, call_off) = (shelf(&self.directory), call_off.clone());
-        orders.send(Order::new(Make { cut: Box::new(TooLarge), meta: Self::meta(60), to, call_off })).unwrap();
+        orders.send(SnapshotOrder::new(Make { cut: Box::new(TooLarge), meta: Self::meta(60), to, call_off })).unwrap();
         drop(orders);
         threads.into_iter().for_each(|thread| thread.join().unwrap());
         self.paths.each_ref().map(|path| path.exists())

@@ -274,7 +274,7 @@ fn machines_that_hang_hold_up_no_other_and_keep_their_order() {
     let (sink, gate) = (Arc::new(Answers(sink)), Arc::new(Mutex::new(())));
     let (pool, threads) = Pool::spawn(1).expect("a thread");
     let closed = gate.lock();
-    let mut batch = Batch::new();
+    let mut batch = JobBatch::new();
     for number in 0..=HANGING {
         let gate = if number < HANGING { gate.clone() } else { Arc::default() };
         let mut group = pool.admit(GroupId(number), Applier::new(Start::bare(Gated(gate), &inbox)));
@@ -299,7 +299,7 @@ fn machines_that_hang_hold_up_no_other_and_keep_their_order() {
 #[test]
 fn a_thread_does_all_of_a_batch_that_is_too_large_for_one_round() {
     let ((inbox, _news), (sink, answers)) = (Inbox::new(), channel());
-    let (sink, mut batch) = (Arc::new(Answers(sink)), Batch::new());
+    let (sink, mut batch) = (Arc::new(Answers(sink)), JobBatch::new());
     let (pool, threads) = Pool::spawn(1).expect("a thread");
     let mut group = pool.admit(GroupId::FIRST, Applier::new(Start::bare(Gated(Arc::default()), &inbox)));
     let tokens = 0..3 * MAX_JOBS as u64;

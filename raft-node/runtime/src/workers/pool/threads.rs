@@ -23,17 +23,17 @@ const MAX_EXTRA_THREADS: usize = 256;
 const EXTRA_IDLE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Keeps the threads running. When it is dropped, they finish what is queued, and end.
-pub(super) struct Threads(Arc<Shared>);
+pub(super) struct Threads(Arc<PoolShared>);
 
 #[derive(Default)]
-struct Shared {
-    state: Mutex<State>,
+struct PoolShared {
+    state: Mutex<ThreadsState>,
     has_work: Condvar,
     needs_watcher: Condvar,
 }
 
 #[derive(Default)]
-struct State {
+struct ThreadsState {
     /// Members that wait for their turn.
     ready: VecDeque<Arc<Member>>,
     /// Members that get a turn at this time, even without work.
@@ -49,7 +49,7 @@ struct State {
     is_broken: bool,
 }
 
-impl State {
+impl ThreadsState {
     fn has_waiting(&self) -> bool {
         !self.ready.is_empty() || !self.is_closed && !self.polled.is_empty()
     }
@@ -100,9 +100,9 @@ fn applier_thread() -> Builder {
     Builder::new().name("raft-applier".into())
 }
 
-impl Shared {
+impl PoolShared {
     /// If members wait, wakes a thread for them, or else the watcher. A thread that is woken does the same for the rest.
-    fn find_thread(&self, state: &mut State) {
+    fn find_thread(&self, state: &mut ThreadsState) {
         if !state.has_waiting() {
             return;
         }
@@ -134,7 +134,7 @@ impl Shared {
         self.find_thread(&mut state);
     }
 
-    fn next(&self, state: &mut MutexGuard<'_, State>, idle_timeout: Option<Duration>) -> Option<Arc<Member>> {
+    fn next(&self, state: &mut MutexGuard<'_, ThreadsState>, idle_timeout: Option<Duration>) -> Option<Arc<Member>> {
         let end = idle_timeout.map(|timeout| Instant::now() + timeout);
         loop {
             state.queue_due_polls();

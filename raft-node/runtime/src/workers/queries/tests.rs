@@ -135,7 +135,7 @@ fn each_read_gets_its_own_answer() {
 #[test]
 fn only_short_answers_are_held_and_never_more_than_the_stack_has_room_for() {
     for (length, count) in [(0, 31), (260, 31), (SHORT, 8), (SHORT + 1, 0)] {
-        let mut held = Held::default();
+        let mut held = HeldAnswers::default();
         assert_eq!((0..100).take_while(|_| held.add(&vec![0; length])).count(), count, "{length}");
         assert!(!held.bytes.spilled() && !held.ends.spilled());
     }
