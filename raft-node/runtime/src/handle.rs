@@ -180,7 +180,6 @@ impl Raft {
     ///
     /// # Errors
     /// As for `propose`.
-    #[doc(hidden)]
     pub async fn propose_in(&self, term: Term, command: Bytes) -> Result<Applied, RequestError> {
         let (responder, outcome) = OneShot::responder();
         self.send(Request::Start { command, term: Some(term), responder, placed: oneshot::channel().0 });
@@ -340,8 +339,7 @@ impl Raft {
     ///
     /// A file that a backup may want goes when it is `older_than` this. One that was made or received only to bring a
     /// member up to date goes after a minute at the latest.
-    #[doc(hidden)]
-    pub fn remove_spare_snapshots(&self, older_than: Duration) {
+    pub(crate) fn remove_spare_snapshots(&self, older_than: Duration) {
         self.send(Request::RemoveSpareSnapshots { older_than });
     }
 
@@ -351,7 +349,6 @@ impl Raft {
     }
 
     /// How this node calls the others. `None` with a transport of the user's.
-    #[doc(hidden)]
     pub fn dialler(&self) -> Option<Dialler> {
         self.reports().map(Dialler::of_transport)
     }
@@ -422,7 +419,6 @@ impl Raft {
     /// its own time, so it must change no reply and no answer, and it does not count as a client's request.
     ///
     /// If `work` fails, or the machine is no `M`, the group stops.
-    #[doc(hidden)]
     pub async fn upkeep<M: StateMachine, T: Send + 'static>(
         &self,
         work: impl FnOnce(&mut M) -> Result<T, M::Error> + Send + 'static,

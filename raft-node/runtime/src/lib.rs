@@ -72,14 +72,23 @@ pub use raft_node_api::{
 pub use snapshot::policy::SnapshotPolicy;
 pub use workers::data_dir::prepare_data_dir;
 
+// For the crates that build on this one.
 #[doc(hidden)]
-pub use base::files::recovery_mark;
+pub use base::advice::Advice;
+#[doc(hidden)]
+pub use base::defaults::{INFLIGHT_BYTES, suited};
+#[doc(hidden)]
+pub use base::files::reserve::Reserve;
+#[doc(hidden)]
+pub use base::files::{disk, layout, recovery_mark, small_file};
 #[doc(hidden)]
 pub use base::logging::{audit, request_log};
 #[doc(hidden)]
 pub use base::raise::Raise;
 #[doc(hidden)]
 pub use base::requests::view::View;
+#[doc(hidden)]
+pub use node::backup::serving as backups;
 #[doc(hidden)]
 pub use node::backup::{NewBackup, open_backup, open_newest_snapshot, read_state, write_backup, write_state};
 #[doc(hidden)]
@@ -90,14 +99,3 @@ pub use node::survey::Surveyor;
 pub use peers::address::is_same_address;
 #[doc(hidden)]
 pub use workers::data_dir::move_own;
-// For the crates that build on this one.
-#[doc(hidden)]
-pub use base::advice::Advice;
-#[doc(hidden)]
-pub use base::defaults::{INFLIGHT_BYTES, suited};
-#[doc(hidden)]
-pub use base::files::reserve::Reserve;
-#[doc(hidden)]
-pub use base::files::{disk, layout, small_file};
-#[doc(hidden)]
-pub use node::backup::serving as backups;

@@ -89,7 +89,6 @@ impl<A> fmt::Debug for Replica<A> {
 }
 
 /// The command with which a client has all nodes of a `Replica` compute a checksum. For `raft-node verify`.
-#[doc(hidden)]
 pub fn checksum_request(id: u32) -> Bytes {
     Entry::checksum(id)
 }

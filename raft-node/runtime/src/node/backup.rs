@@ -40,7 +40,6 @@ pub struct Backup {
 ///
 /// # Errors
 /// It cannot be read, or is being removed. `None` if there is none.
-#[doc(hidden)]
 pub fn open_newest_snapshot(data_dir: &Path) -> Result<Option<File>, SnapshotFileError> {
     let Some(path) = newest(&open::folder(data_dir, GroupId::FIRST))? else { return Ok(None) };
     let locked = |file: File| check_lock(&file.try_lock_shared(), "the node is removing it").map(|()| file);
@@ -54,7 +53,6 @@ pub fn open_newest_snapshot(data_dir: &Path) -> Result<Option<File>, SnapshotFil
 ///
 /// # Errors
 /// Its header cannot be read.
-#[doc(hidden)]
 pub fn read_state<R: io::Read>(
     snapshot: R,
     name: &Path,
@@ -67,7 +65,6 @@ pub fn read_state<R: io::Read>(
 ///
 /// # Errors
 /// It is no regular file, or its header cannot be read.
-#[doc(hidden)]
 pub fn open_backup(path: &Path) -> Result<(SnapshotMeta, impl io::Read + use<>), SnapshotFileError> {
     let state = FileReader::open_backup(path)?;
     Ok((state.header.meta.clone(), state))
@@ -77,7 +74,6 @@ pub fn open_backup(path: &Path) -> Result<(SnapshotMeta, impl io::Read + use<>),
 ///
 /// # Errors
 /// Those of `out` and of the state machine.
-#[doc(hidden)]
 pub fn write_backup(view: View, out: &mut dyn io::Write) -> io::Result<()> {
     write_header(view.meta.clone(), out)?;
     write_body(out, |chunks| view.write_to(chunks))
@@ -87,7 +83,6 @@ pub fn write_backup(view: View, out: &mut dyn io::Write) -> io::Result<()> {
 ///
 /// # Errors
 /// Those of `state` and `out`.
-#[doc(hidden)]
 pub fn write_state(meta: SnapshotMeta, state: &mut dyn io::Read, out: &mut dyn io::Write) -> io::Result<()> {
     write_header(meta, out)?;
     write_body(out, |chunks| io::copy(state, chunks).map(drop))
@@ -107,7 +102,6 @@ fn write_body(out: &mut dyn io::Write, state: impl FnOnce(&mut dyn io::Write) ->
 
 /// A backup while it is written to `<to>.part`. That is removed when this is
 /// dropped.
-#[doc(hidden)]
 pub struct NewBackup {
     to: PathBuf,
     part: PathBuf,

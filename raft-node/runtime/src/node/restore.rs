@@ -49,7 +49,6 @@ fn start_after(last: LogId, raise: Raise, membership: Membership) -> SnapshotMet
 ///
 /// # Errors
 /// The file's header cannot be read.
-#[doc(hidden)]
 pub fn members_in_backup(backup: &Path) -> Result<Membership, SnapshotFileError> {
     Ok(FileReader::open_backup(backup)?.header.meta.membership.clone())
 }

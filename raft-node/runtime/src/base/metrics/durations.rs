@@ -19,7 +19,6 @@ pub struct Durations {
 
 impl Durations {
     /// Counts one duration.
-    #[doc(hidden)]
     pub fn add(&self, took: Duration) {
         let bucket = ENDS.partition_point(|end| Duration::from_micros(*end) < took);
         self.counts[bucket].fetch_add(1, Ordering::Relaxed);

@@ -95,7 +95,6 @@ impl SnapshotMetrics {
     }
 
     /// Waits until there is [damage](Self::damage).
-    #[doc(hidden)]
     pub async fn damaged(&self) {
         self.damage.wait().await;
     }

@@ -13,7 +13,6 @@ use crate::base::threads::pipe::pipe;
 /// What a snapshot would hold, without a file and without a limit on the rate. Made by [`Raft::view`](crate::Raft::view).
 ///
 /// A group that stops makes the reading fail, and waits until its views are dropped.
-#[doc(hidden)]
 pub struct View {
     pub(crate) cut: Box<dyn Cut>,
     pub(crate) meta: SnapshotMeta,
