@@ -449,7 +449,7 @@ impl Cluster {
                 self.schedule.after(delay, ClusterEvent::Snapshot(call, Box::new(received), saved.data));
             }
             Fate::Lost(delay) => {
-                self.schedule.after(delay.min(PATIENCE), ClusterEvent::SnapshotSent(call, epoch, None))
+                self.schedule.after(delay.min(PATIENCE), ClusterEvent::SnapshotSent(call, epoch, None));
             }
         }
     }

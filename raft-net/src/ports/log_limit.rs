@@ -15,7 +15,7 @@ pub struct LogLimit {
 
 #[derive(Debug)]
 struct Period {
-    period_began: Option<Instant>,
+    began: Option<Instant>,
     logged: u32,
     suppressed: u64,
 }
@@ -23,7 +23,7 @@ struct Period {
 impl LogLimit {
     /// A limit of so many `lines` in a period.
     pub const fn new(lines: u32) -> Self {
-        LogLimit { lines, state: Mutex::new(Period { period_began: None, logged: 0, suppressed: 0 }) }
+        LogLimit { lines, state: Mutex::new(Period { began: None, logged: 0, suppressed: 0 }) }
     }
 
     /// `Some` if a line may be logged now, with the number of lines that were suppressed since the last one.
@@ -33,8 +33,8 @@ impl LogLimit {
 
     fn admit_at(&self, now: Instant) -> Option<u64> {
         let mut state = self.state.lock();
-        if state.period_began.is_none_or(|began| now >= began + PERIOD) {
-            state.period_began = Some(now);
+        if state.began.is_none_or(|began| now >= began + PERIOD) {
+            state.began = Some(now);
             state.logged = 0;
         }
         if state.logged >= self.lines {

@@ -419,6 +419,9 @@ impl Raft {
     /// its own time, so it must change no reply and no answer, and it does not count as a client's request.
     ///
     /// If `work` fails, or the machine is no `M`, the group stops.
+    ///
+    /// # Errors
+    /// The group has stopped.
     pub async fn upkeep<M: StateMachine, T: Send + 'static>(
         &self,
         work: impl FnOnce(&mut M) -> Result<T, M::Error> + Send + 'static,

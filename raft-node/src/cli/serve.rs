@@ -64,7 +64,7 @@ pub(super) fn launch(
     let runtime = runtime::Builder::new_current_thread().enable_all().build().context("cannot start tokio")?;
     let run = async {
         let Some(config) = signals.unless_stopped(prepare(config)).await else { return Ok(End::Stopped) };
-        daemon::run(config?, joins, signals).await
+        Box::pin(daemon::run(config?, joins, signals)).await
     };
     match runtime.block_on(run)? {
         End::Stopped => Ok(Done::Ok),

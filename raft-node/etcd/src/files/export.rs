@@ -1,7 +1,7 @@
 //! Makes a snapshot that etcd restores from the state of a store.
 //!
 //! etcd's records are in the order of their revisions, and so are the separate values of format 4. So the file is planned
-//! from the keys alone, and these values pass through. ValueReader of older formats come with their keys, and wait in a
+//! from the keys alone, and these values pass through. Values of older formats come with their keys, and wait in a
 //! temporary file.
 
 use std::collections::BTreeMap;

@@ -109,7 +109,7 @@ impl LaunchedNode {
         let home = &router.raft;
         let node = &unclaimed.node;
         node.serve(home, service.clone());
-        let scope = Scope::Cluster(Members::new(home.clone(), repair.clone()));
+        let scope = Scope::Cluster(Box::new(Members::new(home.clone(), repair.clone())));
         node.runtime.spawn(Port::new(cluster, limits, node.groups.clone(), service, scope).run(connections));
 
         let node = unclaimed.claim().await;

@@ -26,7 +26,7 @@ pub(crate) enum Scope {
     /// unless the port's service decides about it.
     AllGroups(NodeQueue),
     /// The groups in its table, each with a service of its own, also to other nodes.
-    Cluster(Members),
+    Cluster(Box<Members>),
 }
 
 /// The native port of a node: see the [module](super).

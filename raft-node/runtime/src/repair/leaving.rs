@@ -62,7 +62,7 @@ impl Repair {
                 Ok(()) => return Ok(()),
                 // The time that the shards have taken does not count against the home group.
                 Err(RepairObstacle::Passing(_)) if shards.to_leave.len() < shards_before => {
-                    end = Instant::now() + PATIENCE
+                    end = Instant::now() + PATIENCE;
                 }
                 Err(RepairObstacle::Passing(_)) if Instant::now() < end => {}
                 Err(RepairObstacle::Passing(why) | RepairObstacle::Final(why)) => return Err(why),

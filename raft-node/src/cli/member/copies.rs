@@ -7,6 +7,7 @@ use anyhow::{Context as _, Result, ensure};
 use futures_util::{StreamExt as _, stream};
 use raft_core::NodeId;
 use raft_node::client::Client;
+use raft_node_api::protocol::NodeStatus;
 
 use super::{Got, Operator};
 use crate::cli::output;
@@ -44,7 +45,7 @@ impl Operator<'_> {
             let asked = stream::iter(pending).map(async |group| (group, there.group(group.id()).status(id).await));
             let answers: Vec<_> = asked.buffered(AT_A_TIME).collect().await;
             let (done, left): (Vec<_>, Vec<_>) =
-                answers.into_iter().partition(|(_, status)| status.as_ref().is_ok_and(|status| status.has_vote()));
+                answers.into_iter().partition(|(_, status)| status.as_ref().is_ok_and(NodeStatus::has_vote));
             let Some((first, _)) = left.first() else { return Ok(()) };
             if !done.is_empty() {
                 rebuilt.extend(done.iter().map(|(group, _)| group.id()));

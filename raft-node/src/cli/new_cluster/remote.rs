@@ -81,7 +81,7 @@ async fn await_leader(client: &Client, nodes: &Nodes, failures: Vec<String>) -> 
     loop {
         let answers = join_all(nodes.iter().map(|id| client.status(*id))).await;
         let problem = |(id, answer): (&NodeId, &Result<NodeStatus, Error>)| match answer {
-            Ok(status) if status.leader.is_some() && Facts::of(&status).founding_id.is_some() => None,
+            Ok(status) if status.leader.is_some() && Facts::of(status).founding_id.is_some() => None,
             Ok(status) => Some(format!("node {id}: {}", status.not_ready)),
             Err(error) => Some(format!("node {id}: {}", reason(*id, error))),
         };

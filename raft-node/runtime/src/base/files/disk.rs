@@ -57,6 +57,9 @@ pub struct Disk {
 
 impl Disk {
     /// The file system of the data directory. If log and store have their own, the one with the least free space.
+    ///
+    /// # Errors
+    /// The directory is gone, or its file system does not answer.
     pub fn of(data_dir: &Path) -> io::Result<Disk> {
         let disk = |path: &Path| -> io::Result<Disk> {
             let found = rustix::fs::statvfs(path)?;

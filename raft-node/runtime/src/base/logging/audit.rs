@@ -59,7 +59,7 @@ impl Drop for Change {
         match outcome {
             ChangeOutcome::Made => tracing::info!(target: "audit", user, address, change, "change made"),
             ChangeOutcome::Unknown => {
-                tracing::warn!(target: "audit", user, address, change, "change with unknown outcome")
+                tracing::warn!(target: "audit", user, address, change, "change with unknown outcome");
             }
             ChangeOutcome::Refused => {}
         }
