@@ -157,8 +157,10 @@ impl Port {
         match self.service.resolve(caller, request) {
             // The group has just stopped.
             Ok(group) => self.groups.get(group).ok_or(Response::NoGroup),
-            // Clients wait only for a group that some node has.
-            Err(Response::NoGroup) if self.may_open(group).await => Err(Response::NotLeader { hint: None }),
+            // Clients wait only for a group that some node has. A status is about this node.
+            Err(Response::NoGroup) if !matches!(request, Request::Status { .. }) && self.may_open(group).await => {
+                Err(Response::NotLeader { hint: None })
+            }
             Err(response) => Err(response),
         }
     }

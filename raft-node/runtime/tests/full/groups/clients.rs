@@ -59,6 +59,15 @@ async fn who_asks_for_a_group_that_nobody_has_is_told_so() {
 }
 
 #[tokio::test]
+async fn the_status_of_a_closed_group_says_that_it_is_not_open() {
+    let nodes = Nodes::serving_clients(IDS).started().await;
+    nodes.open(ONE, GROUP, bootstrapped_by([ONE])).await;
+    nodes.node(ONE).stop_group(GROUP).await.expect("stopped");
+    let error = nodes.client(TIMEOUT).group(GROUP).status(ONE).await.expect_err("it is closed");
+    assert!(error.to_string().contains("group 3 is not open there"), "{error}");
+}
+
+#[tokio::test]
 async fn a_group_that_is_closed_on_its_only_node_is_waited_for() {
     let nodes = Nodes::serving_clients(IDS).started().await;
     nodes.open(ONE, GROUP, bootstrapped_by([ONE])).await;
