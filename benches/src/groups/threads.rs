@@ -7,11 +7,10 @@ use procfs::process::Process;
 pub(crate) const APPLICATION: &str = "application";
 
 /// The title of each kind, and the beginning of its threads' names. The last kind takes all other threads.
-pub(crate) const KINDS: [(&str, &str); 6] = [
+pub(crate) const KINDS: [(&str, &str); 5] = [
     ("event loop", "raft-node-"),
     ("log writer", "raft-writer"),
     ("appliers", "raft-applier"),
-    ("checker", "raft-checker"),
     ("clients' runtime", APPLICATION),
     ("other threads", ""),
 ];

@@ -12,7 +12,7 @@ use tokio::sync::Semaphore;
 
 use super::sink::CONNECTIONS;
 
-/// Most bytes of one client's requests that a program has [taken](crate::server::Taker). A larger batch is taken when it is alone.
+/// Most bytes of one client's requests that wait behind a [ticket](super::ticket::Ticket). A larger batch is taken when it is alone.
 pub(super) const TICKET_BYTES: usize = 64 << 20;
 /// Most requests of one client that are at long work at a time.
 const TURNS: usize = 4;
