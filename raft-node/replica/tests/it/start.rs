@@ -41,8 +41,10 @@ async fn probes_are_answered_while_the_application_is_opened() {
     });
     let start = tokio::spawn(site.place(builder, 1, &[1]).metrics(metrics).start());
     is_opening.await.unwrap();
-    assert!(http_get(metrics, "/livez").await.contains(" 200 "));
-    assert!(http_get(metrics, "/health").await.contains(" 503 "));
+    for probe in ["/health", "/livez", "/readyz"] {
+        let response = http_get(metrics, probe).await;
+        assert!(response.contains(" 503 ") && response.contains("it is starting"), "{response}");
+    }
 
     drop(finish);
     let node = start.await.unwrap().unwrap();

@@ -172,8 +172,8 @@ async fn a_restored_backup_has_what_was_acknowledged_before_it() {
     assert_eq!(found.expect("kept").value, "acknowledged");
 }
 
-#[test]
-fn a_wrong_certificate_changes_no_file() {
+#[tokio::test]
+async fn a_wrong_certificate_changes_no_file() {
     let cluster = Cluster::prepare(2, "");
     let id = NodeId(1);
     cluster.edit(id, "certs/node-1.pem", "certs/node-2.pem");
