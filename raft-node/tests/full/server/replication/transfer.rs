@@ -20,6 +20,11 @@ fn start_load(cluster: &Cluster, sessions: bool) -> Load<Action> {
         let client = cluster.client_with(|config| {
             config.sessions = sessions;
             config.timeout = Duration::from_secs(30);
+            if !sessions {
+                // On a busy machine a node can be silent for longer than the defaults, which would leave writes in doubt.
+                config.silence_timeout = config.timeout;
+                config.attempt_timeout = config.timeout;
+            }
         });
         (first..first + 4).for_each(|n| load.write(client.clone(), &format!("key-{n}"), Writes::default()));
     }
