@@ -59,12 +59,12 @@ impl Raft {
 
     pub(super) fn applied(&mut self, index: LogIndex) {
         if index > self.log.applying {
-            self.stirred = true;
+            self.has_output = true;
             return self.reject(self.config.id, Anomaly::Driver);
         }
         if index > self.log.applied {
             // There may be room for more entries now.
-            self.stirred |= self.may_apply();
+            self.has_output |= self.may_apply();
             self.log.applied_to(index);
             if index == self.log.applying {
                 return self.forget_applying();

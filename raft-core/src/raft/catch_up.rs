@@ -28,7 +28,7 @@ impl Raft {
             && leader.throttle_suspended != suspended
         {
             leader.throttle_suspended = suspended;
-            self.stirred = true;
+            self.has_output = true;
         }
     }
 
@@ -200,7 +200,7 @@ impl Raft {
         self.now = self.now.max(now);
         if let Some(progress) = self.progress_mut(follower) {
             progress.catch_up.permit = PermitState::Granted(bytes);
-            self.stirred = true;
+            self.has_output = true;
         }
     }
 

@@ -84,51 +84,51 @@ impl Raft {
         self.reset_election_timer();
         self.forget_leader();
         self.hasten_first_election();
-        if !self.may_stand() {
+        if !self.may_campaign() {
             // Ends a pre-vote or election that still goes on: a late answer must not decide it.
             self.leave_role(StepDownReason::QuorumLost);
-            return self.ask_without_standing();
+            return self.wake_voters();
         }
         let Some(term) = self.hard_state.current_term.next() else { return };
         self.out.events.push(Event::Campaigning { term, pre_vote: self.config.pre_vote });
         if self.config.pre_vote {
             self.role = RoleState::PreCandidate(self.no_votes());
-            self.ask_all();
+            self.send_pre_votes();
             self.tally();
         } else {
-            self.stand(term, false);
+            self.start_election(term, false);
         }
     }
 
     /// Sends pre-votes from a server that may not stand. It cannot win, but it wakes the others: the leader may have
     /// told everyone else to sleep, and then nobody would ever contact this server again.
-    fn ask_without_standing(&mut self) {
+    fn wake_voters(&mut self) {
         let is_member = self.memberships.current().has_member(self.config.id, self.config.identity);
         if self.config.quiesce_after.is_some() && is_member {
-            self.ask_all();
+            self.send_pre_votes();
         }
     }
 
-    fn ask_all(&mut self) {
+    fn send_pre_votes(&mut self) {
         let request = VoteRequest { last_log: self.log.last_id(), transfer: false };
         self.for_each_voter(|raft, peer| raft.send(peer, Message::PreVote(request)));
     }
 
     /// The leader hands over: stand at once. Whatever comes of it, the next election of this server is an ordinary one.
     pub(super) fn campaign_for_transfer(&mut self) {
-        let Some(term) = self.hard_state.current_term.next().filter(|_| self.may_stand()) else { return };
+        let Some(term) = self.hard_state.current_term.next().filter(|_| self.may_campaign()) else { return };
         self.forget_leader();
         self.out.events.push(Event::Campaigning { term, pre_vote: false });
-        self.stand(term, true);
+        self.start_election(term, true);
     }
 
-    /// Whether this server may stand for election: only as a voter ([`may_campaign`](Self::may_campaign)).
+    /// Whether this server may stand for election: only as a voter ([`is_eligible`](Self::is_eligible)).
     ///
     /// Not while its disk hangs, since it would be elected and commit nothing. Nor while it takes over a snapshot, or
     /// has [lost entries](Self::lost_entries) or [deleted](Self::having_deleted) them, since it lacks committed entries.
-    fn may_stand(&self) -> bool {
+    fn may_campaign(&self) -> bool {
         let lacks_entries = self.is_incomplete() || self.lost_entries() || self.is_returning();
-        self.may_campaign() && !self.disk_hangs() && !lacks_entries
+        self.is_eligible() && !self.disk_hangs() && !lacks_entries
     }
 
     /// Whether the disk hangs: it has been busy with one write for longer than
@@ -152,7 +152,7 @@ impl Raft {
     /// other whenever a sync takes longer than the limit, nothing would ever be committed. So this disk gets twice as
     /// long as its slowest write took, but at least 4 and at most 64 times the limit: followers may need entries that
     /// only this leader can read for them.
-    pub(super) fn gives_way_at(&self) -> Option<Instant> {
+    pub(super) fn stall_deadline(&self) -> Option<Instant> {
         let RoleState::Leader(leader) = &self.role else { return None };
         // This runs with every output, and nearly always no write is in flight.
         let since = self.durability.writing_since()?;
@@ -169,7 +169,7 @@ impl Raft {
     }
 
     /// Begins a real election: the new term and the vote for oneself are one write, and nothing leaves before it is durable.
-    fn stand(&mut self, term: Term, transfer: bool) {
+    fn start_election(&mut self, term: Term, transfer: bool) {
         self.hard_state = HardState { current_term: term, voted_for: Some(self.config.id) };
         self.durability.hard_state_changed();
         self.role = RoleState::Candidate(Votes { is_transfer: transfer, ..self.no_votes() });
@@ -196,7 +196,7 @@ impl Raft {
     /// Repeats the request to all voters that have not granted it, if it is time to. A refusal may be temporary: it
     /// lasts while the voter hears another leader.
     #[inline(never)]
-    pub(super) fn ask_again(&mut self) {
+    pub(super) fn repeat_vote_requests(&mut self) {
         let again_at = self.ask_again_at();
         let (RoleState::PreCandidate(votes) | RoleState::Candidate(votes)) = &mut self.role else { return };
         if self.now < votes.again_at {
@@ -288,14 +288,14 @@ impl Raft {
             && !self.quiesced
             && self.is_up_to_date(from, request);
         if self.config.early_election && term == self.hard_state.current_term && !self.is_up_to_date(from, request) {
-            self.stand_early(from);
+            self.campaign_early(from);
         }
         // Answering does not restart the timer: it is not a vote.
         let election = term.next().unwrap_or(term);
         self.send(from, Message::PreVoteReply(VoteReply { election, granted }));
         // But the request shows that a server misses the leader: wake up. That server may have been removed, and not
         // know it.
-        self.rouse_with_leader(WakeReason::Message);
+        self.wake_with_leader(WakeReason::Message);
         self.tell_removed(from, term, request.last_log);
     }
 
@@ -303,7 +303,7 @@ impl Raft {
     /// therefore stands as soon as it misses the leader, too, and does not wait for the rest of its random timeout.
     ///
     /// If the leader lives, its next message restarts the timer. A newer term puts the timer back.
-    fn stand_early(&mut self, other: NodeId) {
+    fn campaign_early(&mut self, other: NodeId) {
         if !matches!(self.role, RoleState::Follower) || self.leader.is_none() || self.quiesced {
             return;
         }
@@ -341,7 +341,7 @@ impl Raft {
         } else {
             self.send_gated(from, answer);
         }
-        self.rouse_with_leader(WakeReason::Message);
+        self.wake_with_leader(WakeReason::Message);
         self.tell_removed(from, term, request.last_log);
     }
 
@@ -382,9 +382,9 @@ impl Raft {
         let lost = self.memberships.voters().is_lost(refused);
         if won && pre_vote {
             // The disk may hang by now. When it has completed its write, the answers are counted again.
-            if let Some(term) = self.hard_state.current_term.next().filter(|_| self.may_stand()) {
+            if let Some(term) = self.hard_state.current_term.next().filter(|_| self.may_campaign()) {
                 self.out.events.push(Event::Campaigning { term, pre_vote: false });
-                self.stand(term, false);
+                self.start_election(term, false);
             }
         } else if won {
             self.become_leader();

@@ -42,12 +42,12 @@ impl Raft {
                 throttle_suspended: _,
                 transfer,
                 lease_void: _,
-                news_at,
+                notify_commit_at,
                 busy_at,
                 yield_at,
                 commit_rate,
             } = leader;
-            *news_at = news_at.map(|_| now + self.config.commit_notification_delay);
+            *notify_commit_at = notify_commit_at.map(|_| now + self.config.commit_notification_delay);
             *heartbeat_at = now + self.config.heartbeat_interval;
             (*busy_at, *yield_at) = (now, now);
             **commit_rate = CommitRate::default();
@@ -122,7 +122,7 @@ impl Raft {
             restoring,
             out,
             // Only tells whether output is worth taking.
-            stirred: _,
+            has_output: _,
             // Never set in an exploration.
             shares_budgets: _,
         } = self;

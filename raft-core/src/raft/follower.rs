@@ -15,7 +15,7 @@ impl Raft {
             self.reject(from, Anomaly::TwoLeaders);
             return false;
         }
-        self.rouse(WakeReason::Message);
+        self.wake(WakeReason::Message);
         if self.leader.is_none() {
             self.leave_role(StepDownReason::NewerTerm);
             self.forget_leader();

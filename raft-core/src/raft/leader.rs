@@ -22,7 +22,7 @@ impl Raft {
         let heartbeat_at = self.config.heartbeat_after(self.now);
         let reads = Reads::new(self.forwarded.take().collect());
         let yield_at = self.first_yield_at();
-        let (transfer, lease_void, news_at, busy_at) = (None, false, None, self.now);
+        let (transfer, lease_void, notify_commit_at, busy_at) = (None, false, None, self.now);
         let others_suffice = matches!(&self.role, RoleState::Candidate(votes) if votes.is_transfer);
         self.inherited_need = self.needed_after;
         self.replay_end = Some(LogIndex::ZERO);
@@ -36,7 +36,7 @@ impl Raft {
             throttle_suspended: false,
             transfer,
             lease_void,
-            news_at,
+            notify_commit_at,
             busy_at,
             yield_at,
             commit_rate: Box::default(),
@@ -65,8 +65,8 @@ impl Raft {
         self.now = self.now.max(now);
         if !matches!(self.role, RoleState::Leader(_)) {
             // A client is waiting: wake up, so that a dead leader is noticed.
-            self.stirred |= self.quiesced;
-            self.rouse_with_leader(WakeReason::Request);
+            self.has_output |= self.quiesced;
+            self.wake_with_leader(WakeReason::Request);
             return Err(ProposeError::NotLeader { hint: self.leader });
         }
         if let Some(to) = self.transferring_to() {
@@ -93,9 +93,9 @@ impl Raft {
         let first = self.log.last_index().next();
         let term = self.hard_state.current_term;
         let segment = self.pack_next(EntryKind::Command, commands).ok_or(ProposeError::BadBatch)?;
-        self.stirred = true;
+        self.has_output = true;
         let last = segment.last_index();
-        self.rouse(WakeReason::Request);
+        self.wake(WakeReason::Request);
         self.log.append(segment);
         Ok(Proposed { term, first, last })
     }
@@ -124,13 +124,13 @@ impl Raft {
         }
         debug_assert!(self.counted().is_none(), "an entry is committed, and was not counted: {self:?}");
         self.advance_membership();
-        self.begin_read_round();
+        self.begin_round_if_due();
         self.go_on_with_transfer();
         if self.lacks_something() {
             self.with_each_progress(Raft::replicate);
         }
         self.note_held_back();
-        self.tell_commits();
+        self.notify_commits();
         self.finish_reads();
         self.leave_when_removed();
     }
@@ -248,7 +248,7 @@ impl Raft {
 
     /// Announces new commits: usually the next append carries the commit index, but if none comes within
     /// [`Config::commit_notification_delay`](crate::Config::commit_notification_delay), a heartbeat does.
-    fn tell_commits(&mut self) {
+    fn notify_commits(&mut self) {
         if self.quiesced {
             // `Quiesce` has told the followers already, and a heartbeat would wake them.
             return;
@@ -259,13 +259,13 @@ impl Raft {
         let has_news =
             |progress: &Progress| progress.is_quiet() && progress.match_index.min(commit) > progress.told_commit;
         let any = leader.progress.values().any(has_news);
-        let due = delay.is_zero() || leader.news_at.is_some_and(|at| now >= at);
+        let due = delay.is_zero() || leader.notify_commit_at.is_some_and(|at| now >= at);
         let soon = || self.config.aligned(now + delay, delay);
-        leader.news_at = (any && !due).then(|| leader.news_at.unwrap_or_else(soon));
+        leader.notify_commit_at = (any && !due).then(|| leader.notify_commit_at.unwrap_or_else(soon));
         if any && due {
             self.with_each_progress(|raft, peer, progress| {
                 if progress.is_quiet() {
-                    raft.say_commit(peer, progress);
+                    raft.notify_commit(peer, progress);
                 }
             });
         }
@@ -277,7 +277,7 @@ impl Raft {
     }
 
     /// Tells a follower the commit index at once, if that is news to it.
-    pub(super) fn say_commit(&mut self, peer: NodeId, progress: &mut Progress) {
+    pub(super) fn notify_commit(&mut self, peer: NodeId, progress: &mut Progress) {
         if let Some(commit) = self.commit_news(progress) {
             progress.told_commit = commit;
             let (epoch, needed_after) = (progress.epoch, self.needed_after);
@@ -391,7 +391,7 @@ impl Raft {
                 progress.reply.lags(now, slow_at_most);
             }
             (progress.reply.round, progress.reply.at) = (reply.round, now);
-            progress.reply.vigil = Some(reply.vigil);
+            progress.reply.wake_epoch = Some(reply.vigil);
             progress.heard(reply.received.min(last), reply.round, now, limit);
             if is_doubtful {
                 self.verify_match(from);

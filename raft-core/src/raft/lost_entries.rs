@@ -63,7 +63,7 @@ impl Raft {
     /// follower that has restarted does not know how much of its log matches.
     #[cold]
     pub(super) fn verify_match(&mut self, follower: NodeId) {
-        self.rouse(WakeReason::Message);
+        self.wake(WakeReason::Message);
         self.with_each_progress(|raft, peer, progress| {
             if peer == follower {
                 raft.send_append(peer, progress, Entries::new());

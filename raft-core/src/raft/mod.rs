@@ -68,7 +68,7 @@ pub struct Raft {
     quick_attempts: u8,
     /// When to campaign, unless a leader is heard before.
     election_at: Instant,
-    /// What `election_at` was drawn as, if [`stand_early`](Raft::stand_early) has brought it forward.
+    /// What `election_at` was drawn as, if [`campaign_early`](Raft::campaign_early) has brought it forward.
     drawn_election_at: Option<Instant>,
     /// This server has stood or voted in an election that has produced no leader yet.
     election_open: bool,
@@ -125,7 +125,7 @@ pub struct Raft {
     lag: Lag,
     out: Pending,
     /// See [`Raft::has_output`].
-    stirred: bool,
+    has_output: bool,
     /// Whether this group shares budgets with others. Committed entries then need a [permit](Raft::permit).
     shares_budgets: bool,
 }
@@ -144,7 +144,7 @@ impl Raft {
         let seed = config.seed ^ config.id.0.wrapping_mul(0x9E37_79B9_7F4A_7C15);
         // From the lower half of the range, so that counting up cannot overflow.
         let mut names = SmallRng::seed_from_u64(!seed);
-        let (first_request, first_vigil) = (names.random_range(1..u64::MAX / 2), names.random_range(1..u64::MAX / 2));
+        let (first_request, wake_epoch) = (names.random_range(1..u64::MAX / 2), names.random_range(1..u64::MAX / 2));
         let memberships = Memberships::new(log_start.index, membership, changes);
         let mut raft = Raft {
             settled: memberships.index().min(applied),
@@ -165,7 +165,7 @@ impl Raft {
             failed_elections: 0,
             yielded: Yielded::default(),
             quiesced: false,
-            vigil: first_vigil,
+            vigil: wake_epoch,
             forwarded: Forwarded::new(first_request),
             verified: applied,
             heartbeat_commit: LogIndex::ZERO,
@@ -190,7 +190,7 @@ impl Raft {
             restoring: Restoring::default(),
             lag: Lag::new(last_index),
             out: Pending::default(),
-            stirred: true,
+            has_output: true,
             shares_budgets: false,
         };
         if let Some(start) = installed {
@@ -236,7 +236,7 @@ impl Raft {
     }
 
     fn step_seldom(&mut self, input: Input) {
-        self.stirred = true;
+        self.has_output = true;
         match input {
             Input::Wake | Input::Message(_) | Input::Persisted(_) | Input::Applied(_) => {}
             Input::Fetched { id, entries } => self.fetched(id, &entries),
@@ -260,7 +260,7 @@ impl Raft {
     ///
     /// Otherwise nothing is urgent before the [`deadline`](Self::deadline). A call in vain does no harm.
     pub fn has_output(&self) -> bool {
-        self.stirred
+        self.has_output
     }
 
     /// The latest time for the next [`step`](Self::step), with [`Input::Wake`] if nothing else happens before.
@@ -282,8 +282,8 @@ impl Raft {
                 }
                 at = leader.transfer.map_or(at, |transfer| at.min(transfer.until));
                 at = at.min(leader.held_until);
-                at = leader.news_at.map_or(at, |news| at.min(news));
-                self.gives_way_at().map_or(at, |gives_way| at.min(gives_way))
+                at = leader.notify_commit_at.map_or(at, |news| at.min(news));
+                self.stall_deadline().map_or(at, |stalled| at.min(stalled))
             }
             role => {
                 let mut at = self.election_at;
@@ -306,8 +306,8 @@ impl Raft {
     /// As [`take_output`](Self::take_output), but reuses the memory of an output that was carried out. What is left in
     /// it is dropped.
     pub fn take_output_into(&mut self, output: &mut Output) {
-        let expected = !cfg!(debug_assertions) || self.stirred || self.now >= self.deadline() || self.tries_again();
-        self.stirred = false;
+        let expected = !cfg!(debug_assertions) || self.has_output || self.now >= self.deadline() || self.tries_again();
+        self.has_output = false;
         // The order matters: timers may end a leadership, and a leader may append entries, which belong into this
         // write. The state machine gets entries before a snapshot, which ends after them.
         if !self.restoring.is_empty() {
@@ -337,7 +337,7 @@ impl Raft {
         debug_assert!(expected || output.is_empty(), "was quiet, and has output: {self:?} {output:?}");
         // There may be more to apply than fits into one output. If entries are held back, the input that ends this asks
         // for output anyway.
-        self.stirred |= self.may_apply() && !self.holds_back_entries();
+        self.has_output |= self.may_apply() && !self.holds_back_entries();
     }
 
     /// Drops entries from memory: those that are compacted, those that all members have, and those beyond the limit.
@@ -352,7 +352,7 @@ impl Raft {
         if let RoleState::Leader(leader) = &self.role {
             // What a follower lacks is estimated from the entries in memory, so its throttle may end now.
             let is_throttling = || leader.progress.values().any(|progress| progress.catch_up.throttle.is_active());
-            self.stirred |= self.log.cached_from() != first && is_throttling();
+            self.has_output |= self.log.cached_from() != first && is_throttling();
         }
     }
 
@@ -384,7 +384,7 @@ impl Raft {
         if self.halted {
             return;
         }
-        self.stirred = true;
+        self.has_output = true;
         let (from, own) = (message.from, self.config.id);
         // Fast path for nearly all messages: they are of the current term, and nothing in them is out of range.
         if message.term == self.hard_state.current_term && message.to == own && from != own && from.0 != 0 {
@@ -548,7 +548,7 @@ impl Raft {
             let someone_silent = counts && leader.progress.values().any(silent);
             if someone_silent && now >= self.quorum_heard_at(leader) + timeout && !self.excuses_silence() {
                 self.become_follower(self.hard_state.current_term, StepDownReason::QuorumLost);
-            } else if self.gives_way_at().is_some_and(|at| self.now >= at) {
+            } else if self.stall_deadline().is_some_and(|at| self.now >= at) {
                 self.become_follower(self.hard_state.current_term, StepDownReason::WriteStalled);
             }
             if self.transferring_to().is_some() {
@@ -563,7 +563,7 @@ impl Raft {
                 self.failed_elections.saturating_add(u32::from(std::mem::take(&mut self.election_open)));
             self.campaign();
         } else if !matches!(self.role, RoleState::Follower) {
-            self.ask_again();
+            self.repeat_vote_requests();
         }
     }
 
@@ -575,9 +575,9 @@ impl Raft {
             }
             self.advance_commit();
             // A leader has new output only if something has waited for this write.
-            self.stirred |= !led || self.durability.holds_back() || self.may_apply();
+            self.has_output |= !led || self.durability.holds_back() || self.may_apply();
         } else {
-            self.stirred = true;
+            self.has_output = true;
             self.reject(self.config.id, Anomaly::Driver);
         }
     }

@@ -42,7 +42,7 @@ impl Raft {
         }
         let last = self.log.last_id();
         self.with_each_progress(|raft, peer, progress| {
-            let vigil = progress.reply.vigil.unwrap_or_default();
+            let vigil = progress.reply.wake_epoch.unwrap_or_default();
             raft.send(peer, Message::Quiesce(Quiesce { last, vigil }));
         });
         self.begin_sleep();
@@ -60,7 +60,8 @@ impl Raft {
         let log = self.own_term_committed() && self.log.commit == last && self.log.applied == last;
         let disk = self.durability.is_idle() && self.durability.durable() == last && self.restoring.is_empty();
         let reads = leader.reads.arrived.is_empty() && leader.reads.waiting.is_empty();
-        let stays = leader.transfer.is_none() && leader.news_at.is_none() && !self.memberships.voters().is_joint();
+        let stays =
+            leader.transfer.is_none() && leader.notify_commit_at.is_none() && !self.memberships.voters().is_joint();
         // A sleeping leader could not hand over to a server of higher priority, so it stays awake while there is one to
         // try. One that was tried in vain is tried again once the group is awake.
         let yields_to = |id, priority| {
@@ -122,7 +123,7 @@ impl Raft {
     /// follower restarts its election timer.
     ///
     /// Neither has heard anything while it slept, so the silence counts only from now on.
-    pub(super) fn rouse(&mut self, reason: WakeReason) {
+    pub(super) fn wake(&mut self, reason: WakeReason) {
         let now = self.now;
         if let RoleState::Leader(leader) = &mut self.role {
             leader.busy_at = now;
@@ -139,12 +140,12 @@ impl Raft {
         }
     }
 
-    /// As [`rouse`](Self::rouse), for activity of which the leader may know nothing.
-    pub(super) fn rouse_with_leader(&mut self, reason: WakeReason) {
+    /// As [`wake`](Self::wake), for activity of which the leader may know nothing.
+    pub(super) fn wake_with_leader(&mut self, reason: WakeReason) {
         if self.quiesced {
             self.wake_leader();
         }
-        self.rouse(reason);
+        self.wake(reason);
     }
 
     /// As a follower that is awake: has the leader send heartbeats again, by a pre-vote that only it gets, and refuses.
@@ -160,9 +161,9 @@ impl Raft {
     /// notice when they stop. Followers that are awake notice that anyway.
     pub fn wake_others(&mut self, now: Instant) {
         self.now = self.now.max(now);
-        self.stirred = true;
+        self.has_output = true;
         if self.quiesced && self.is_leader() {
-            self.rouse(WakeReason::Request);
+            self.wake(WakeReason::Request);
         }
     }
 
@@ -171,11 +172,11 @@ impl Raft {
     pub(super) fn link_reset(&mut self, peer: NodeId) {
         if let Some(progress) = self.progress_mut(peer) {
             progress.link_reset();
-            self.rouse(WakeReason::LinkReset);
+            self.wake(WakeReason::LinkReset);
             self.check_transfer();
             self.doubt_majority();
         } else if self.quiesced && self.leader == Some(peer) {
-            self.rouse(WakeReason::LinkReset);
+            self.wake(WakeReason::LinkReset);
         } else if !self.quiesced && self.config.quiesce_after.is_some() {
             // The leader may have died by now: any `Quiesce` that it sent before is void.
             self.vigil = self.vigil.wrapping_add(1);
@@ -196,7 +197,7 @@ impl Raft {
             RoleState::Leader(leader) => {
                 let reads = leader.reads.arrived.is_empty() && leader.reads.waiting.is_empty();
                 assert!(reads && leader.transfer.is_none(), "sleeps, and somebody waits: {self:?}");
-                assert!(leader.news_at.is_none(), "sleeps, and has news: {self:?}");
+                assert!(leader.notify_commit_at.is_none(), "sleeps, and has news: {self:?}");
                 let behind = leader.progress.values().any(|progress| progress.match_index != last);
                 assert!(!behind, "sleeps, and a follower lacks something: {self:?}");
             }

@@ -59,8 +59,8 @@ impl Raft {
     /// When this server neither leads nor knows a leader. A read has no effect, so it may be repeated anywhere.
     pub fn read_index(&mut self, now: Instant) -> Result<ReadId, ReadError> {
         self.now = self.now.max(now);
-        self.stirred = true;
-        self.rouse(WakeReason::Request);
+        self.has_output = true;
+        self.wake(WakeReason::Request);
         let id = self.next_read_id();
         match &mut self.role {
             RoleState::Leader(leader) => leader.reads.arrived.push(ReadOrigin::Own(id)),
@@ -141,7 +141,7 @@ impl Raft {
     ///
     /// Beyond [`ROUNDS_AT_ONCE`] in flight, rounds are [`ROUNDS_APART`], so that many reads share one. Beyond
     /// [`MOST_ROUNDS`], reads wait for an answer or for the next regular heartbeat.
-    pub(super) fn begin_read_round(&mut self) {
+    pub(super) fn begin_round_if_due(&mut self) {
         if self.config.quiesce_after.is_some() && self.quiesces() {
             return;
         }
@@ -343,7 +343,7 @@ impl Raft {
     /// heartbeat round yet, the new one replaces it and covers its reads, too.
     pub(super) fn on_read_index(&mut self, from: NodeId, request: ReadIndex) {
         if self.is_leader() {
-            self.rouse(WakeReason::Message);
+            self.wake(WakeReason::Message);
             if self.is_confirmed_by(from) {
                 let reply = ReadIndexReply { id: request.id, index: self.log.commit };
                 return self.send(from, Message::ReadIndexReply(reply));

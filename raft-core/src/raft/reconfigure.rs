@@ -23,8 +23,8 @@ impl Raft {
     /// On any error nothing was appended.
     pub fn change_membership(&mut self, now: Instant, change: &MembershipChange) -> Result<LogId, ChangeError> {
         self.now = self.now.max(now);
-        self.stirred = true;
-        self.rouse_with_leader(WakeReason::Request);
+        self.has_output = true;
+        self.wake_with_leader(WakeReason::Request);
         let RoleState::Leader(leader) = &self.role else {
             return Err(ChangeError::NotLeader { hint: self.leader });
         };
@@ -141,7 +141,7 @@ impl Raft {
         self.log.append(segment);
         self.memberships.push(index, membership);
         // The quorum has changed: it may have been reached already.
-        self.stirred = true;
+        self.has_output = true;
         self.tell_membership();
         self.track_members();
     }
@@ -227,7 +227,7 @@ impl Raft {
         let led = matches!(self.role, RoleState::Leader(_)) && self.memberships.index() <= self.log.commit;
         // While it leads, no other server has its id: `change_membership` sees to that.
         if led && !self.memberships.voters().contains(self.config.id) && self.has_successor() {
-            self.with_each_progress(Raft::say_commit);
+            self.with_each_progress(Raft::notify_commit);
             self.tell_next_leader();
             self.become_follower(self.hard_state.current_term, StepDownReason::Removed);
         }
@@ -308,7 +308,7 @@ impl Raft {
     ///
     /// After a restart, commits are known only up to what is applied (see [`Event::Removed`]). So a removed server may
     /// stand once more, until a leader lets it know ([`tell_removed`](Self::tell_removed)).
-    pub(super) fn may_campaign(&self) -> bool {
+    pub(super) fn is_eligible(&self) -> bool {
         // A snapshot that is being restored is committed, too, although the commit index only follows afterwards.
         let commit = self.restoring.newest().map_or(self.log.commit, |last| last.index.max(self.log.commit));
         let unsettled = self.memberships.index() > commit;

@@ -30,8 +30,8 @@ impl Raft {
     /// When this server does not lead, or no other can take over. Nothing has changed then.
     pub fn transfer_leadership(&mut self, now: Instant, to: Option<NodeId>) -> Result<NodeId, TransferError> {
         self.now = self.now.max(now);
-        self.stirred = true;
-        self.rouse_with_leader(WakeReason::Request);
+        self.has_output = true;
+        self.wake_with_leader(WakeReason::Request);
         let RoleState::Leader(leader) = &self.role else {
             return Err(TransferError::NotLeader { hint: self.leader });
         };
@@ -112,7 +112,7 @@ impl Raft {
             leader.transfer = Some(LeadershipTransfer { to, until, told_at: None });
             self.out.events.push(Event::TransferBegun { term: self.hard_state.current_term, to });
             // A removed leader begins at the end of an output, so another output must follow.
-            self.stirred = true;
+            self.has_output = true;
         }
     }
 
@@ -270,9 +270,9 @@ impl Raft {
         if std::mem::replace(&mut self.config.priority, priority) != priority {
             // The leader must learn of it. It may be asleep, or about to send this server to sleep: the new `vigil`
             // prevents that.
-            self.stirred = true;
+            self.has_output = true;
             self.vigil = self.vigil.wrapping_add(1);
-            self.rouse_with_leader(WakeReason::Request);
+            self.wake_with_leader(WakeReason::Request);
         }
     }
 

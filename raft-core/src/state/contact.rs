@@ -66,7 +66,7 @@ pub(crate) struct LastReply {
     pub(crate) slow_until: Instant,
     /// The follower's [`HeartbeatReply::vigil`](crate::HeartbeatReply::vigil), as last reported; `None` before the
     /// first report.
-    pub(crate) vigil: Option<u64>,
+    pub(crate) wake_epoch: Option<u64>,
 }
 
 impl LastReply {
@@ -78,7 +78,7 @@ impl LastReply {
         priority: 0,
         is_behind: true,
         slow_until: Instant(0),
-        vigil: None,
+        wake_epoch: None,
     };
 
     /// The follower says that its state machine lags. It then counts as slow for four times as long as it has lagged,

@@ -126,7 +126,7 @@ impl Progress {
         // A failed snapshot that awaits its retry does not count: the follower got the entries by other means.
         let nothing_under_way =
             self.inflight.is_empty() && self.catch_up.fetch.is_none() && self.snapshot.running().is_none();
-        let stays = self.leaves_at.is_none() && self.reply.vigil.is_some();
+        let stays = self.leaves_at.is_none() && self.reply.wake_epoch.is_some();
         stays && nothing_under_way && !self.probing && self.match_index == last && self.reply.round + 1 >= round
     }
 
@@ -372,7 +372,7 @@ impl Progress {
             arrivals: Arrivals { received: _, advanced_at, timeout, acked_after },
             contact: Contact { last: last_contact, is_cut_off: _, has_answered: _ },
             reply:
-                LastReply { round: _, at: replied_at, promised_until, priority: _, is_behind: _, slow_until, vigil: _ },
+                LastReply { round: _, at: replied_at, promised_until, priority: _, is_behind: _, slow_until, wake_epoch: _ },
             catch_up: CatchUp { throttle, permit: _, fetch: _ },
             rounds,
             snapshot,

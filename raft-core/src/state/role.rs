@@ -51,7 +51,7 @@ pub(crate) struct Leader {
     pub(crate) lease_void: bool,
     /// When to announce a commit by a heartbeat, if no append carries the news before; see
     /// [`Config::commit_notification_delay`](crate::Config::commit_notification_delay).
-    pub(crate) news_at: Option<Instant>,
+    pub(crate) notify_commit_at: Option<Instant>,
     /// Time of the last activity in the group, heartbeats apart; see
     /// [`Config::quiesce_after`](crate::Config::quiesce_after).
     pub(crate) busy_at: Instant,
