@@ -305,7 +305,7 @@ impl TargetServer {
             10 => Message::ReadIndexReply(ReadIndexReply { id: choices.number(1), index: index(choices, commit) }),
             11 => {
                 let last = if choices.chance(3, 4) { self.before.last_log } else { self.log_id(choices) };
-                let vigil = if choices.chance(3, 4) { self.raft.vigil() } else { choices.number(1) };
+                let vigil = if choices.chance(3, 4) { self.raft.wake_epoch() } else { choices.number(1) };
                 Message::Quiesce(Quiesce { last, vigil })
             }
             _ => {

@@ -21,10 +21,10 @@ impl Raft {
     /// Whether the state machine gets no more entries for now: the next ones are being read from disk, it is taking
     /// over a snapshot, it has as much to apply as it may have, or this server has halted.
     pub(super) fn holds_back_entries(&self) -> bool {
-        self.apply_fetch.is_some()
-            || self.halted
+        self.applying.fetch.is_some()
+            || self.integrity.is_halted
             || self.restoring.handed_out().is_some()
-            || self.applying_bytes >= self.config.max_unapplied_bytes
+            || self.applying.bytes() >= self.config.max_unapplied_bytes
     }
 
     /// Whether there are committed and durable entries that the state machine has not been handed yet.
@@ -36,7 +36,7 @@ impl Raft {
     fn next_to_apply(&mut self, place: &mut Entries) {
         let ready = self.log.commit.min(self.durability.durable());
         let first = self.log.applying.next();
-        let room = self.config.max_unapplied_bytes - self.applying_bytes;
+        let room = self.config.max_unapplied_bytes - self.applying.bytes();
         if let Some(segment) = self.log.whole_segment(first, ready, room) {
             *place = segment.clone().into();
             return self.counts_as_applying(segment.last_index(), segment.byte_len());
@@ -44,7 +44,7 @@ impl Raft {
         let entries = self.log.cached(first, ready, room);
         match entries.as_ref().and_then(|entries| Some((entries.last_index()?, entries.byte_len()))) {
             Some((last, bytes)) => self.counts_as_applying(last, bytes),
-            None => self.apply_fetch = Some(self.fetch(first, ready, room.min(self.config.max_append_bytes))),
+            None => self.applying.fetch = Some(self.fetch(first, ready, room.min(self.config.max_append_bytes))),
         }
         *place = entries.unwrap_or_default();
     }
@@ -53,8 +53,7 @@ impl Raft {
     #[inline]
     fn counts_as_applying(&mut self, last: LogIndex, bytes: usize) {
         self.log.applying = last;
-        self.applying.push_back((last, bytes));
-        self.applying_bytes += bytes;
+        self.applying.push(last, bytes);
     }
 
     pub(super) fn applied(&mut self, index: LogIndex) {
@@ -67,19 +66,11 @@ impl Raft {
             self.has_output |= self.may_apply();
             self.log.applied_to(index);
             if index == self.log.applying {
-                return self.forget_applying();
-            }
-            while let Some((_, bytes)) = self.applying.front().filter(|(last, _)| *last <= index) {
-                self.applying_bytes -= bytes;
-                self.applying.pop_front();
+                self.applying.clear();
+            } else {
+                self.applying.applied(index);
             }
         }
-    }
-
-    /// Everything handed to the state machine was applied, or replaced by a snapshot.
-    pub(super) fn forget_applying(&mut self) {
-        self.applying.clear();
-        self.applying_bytes = 0;
     }
 
     /// Takes in entries that were read from disk, for the state machine or for followers.
@@ -87,17 +78,17 @@ impl Raft {
     /// Those for the state machine are committed and not applied, so they are neither truncated nor purged meanwhile:
     /// an answer without entries is the driver's fault.
     pub(super) fn fetched(&mut self, id: FetchId, entries: &Entries) {
-        if self.apply_fetch != Some(id) {
+        if self.applying.fetch != Some(id) {
             return self.fetched_for_follower(id, entries);
         }
-        self.apply_fetch = None;
+        self.applying.fetch = None;
         let ready = self.log.commit.min(self.durability.durable());
         let first_fits = entries.first_index() == Some(self.log.applying.next());
         let Some(last) = entries.last_index().filter(|last| first_fits && *last <= ready && self.is_own(entries))
         else {
             return self.reject(self.config.id, Anomaly::Driver);
         };
-        if self.out.apply.is_empty() && !self.halted {
+        if self.out.apply.is_empty() && !self.integrity.is_halted {
             self.counts_as_applying(last, entries.byte_len());
             self.out.apply = entries.clone();
         }

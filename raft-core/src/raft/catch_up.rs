@@ -25,9 +25,9 @@ impl Raft {
     #[inline]
     pub fn suspend_throttle(&mut self, suspended: bool) {
         if let RoleState::Leader(leader) = &mut self.role
-            && leader.throttle_suspended != suspended
+            && leader.throttling.is_suspended != suspended
         {
-            leader.throttle_suspended = suspended;
+            leader.throttling.is_suspended = suspended;
             self.has_output = true;
         }
     }
@@ -54,19 +54,20 @@ impl Raft {
         let RoleState::Leader(leader) = &mut self.role else { return };
         // A majority always has what is committed. But if one of them answers heartbeats while its disk hangs, commits
         // stand still. That they are slow is no reason: catch-up at full speed may be the cause, and would never end.
-        leader.others_suffice = leader.commit_rate.stands_still_for(now, commit, self.log.last_index()) < timeout
-            && self.memberships.voters().has_quorum(|id| {
-                id == own
-                    || leader
-                        .progress
-                        .get(id)
-                        .is_some_and(|p| p.contact.is_there(timeout, now) && p.match_index >= commit)
-            });
+        leader.throttling.others_suffice =
+            leader.throttling.commit_rate.stands_still_for(now, commit, self.log.last_index()) < timeout
+                && self.memberships.voters().has_quorum(|id| {
+                    id == own
+                        || leader
+                            .progress
+                            .get(id)
+                            .is_some_and(|p| p.contact.is_there(timeout, now) && p.match_index >= commit)
+                });
     }
 
     /// After a link was reset: commits may need a throttled follower from now on.
     pub(super) fn doubt_majority(&mut self) {
-        if matches!(&self.role, RoleState::Leader(leader) if leader.others_suffice) {
+        if matches!(&self.role, RoleState::Leader(leader) if leader.throttling.others_suffice) {
             self.note_majority();
         }
     }
@@ -74,7 +75,7 @@ impl Raft {
     /// With each heartbeat: takes a sample for the commit rate.
     pub(super) fn sample_commits(&mut self) {
         if let RoleState::Leader(leader) = &mut self.role {
-            leader.commit_rate.sample(self.now, self.log.committed_bytes(), self.config.heartbeat_gap());
+            leader.throttling.commit_rate.sample(self.now, self.log.committed_bytes(), self.config.heartbeat_gap());
         }
     }
 
@@ -82,9 +83,9 @@ impl Raft {
         // A transfer of leadership waits for the next leader's log, and a removed member has little time to learn of
         // its removal.
         let leads_next = leader.transfer.is_some_and(|transfer| transfer.to == peer);
-        if !leader.others_suffice || leads_next || progress.leaves_at.is_some() {
+        if !leader.throttling.others_suffice || leads_next || progress.leaves_at.is_some() {
             Urgency::Needed
-        } else if leader.throttle_suspended || self.config.catch_up_bytes_per_second == usize::MAX {
+        } else if leader.throttling.is_suspended || self.config.catch_up_bytes_per_second == usize::MAX {
             Urgency::Free
         } else {
             Urgency::Throttled
@@ -96,7 +97,7 @@ impl Raft {
         let senders = if self.shares() { self.memberships.current().size().saturating_sub(1) } else { 1 };
         Sender {
             rate: (self.config.catch_up_bytes_per_second / senders.max(1)).max(1) as u64,
-            commit_rate: leader.commit_rate.bytes_per_second(self.now, self.log.committed_bytes()),
+            commit_rate: leader.throttling.commit_rate.bytes_per_second(self.now, self.log.committed_bytes()),
             window: self.config.max_inflight_bytes,
         }
     }
@@ -156,7 +157,7 @@ impl Raft {
     pub(super) fn note_held_back(&mut self) {
         let RoleState::Leader(leader) = &mut self.role else { return };
         let ends = leader.progress.values().map(|progress| progress.throttled_until(self.config.max_inflight_bytes));
-        leader.held_until = ends.filter(|at| self.now < *at).min().unwrap_or(Instant::NEVER);
+        leader.throttling.held_until = ends.filter(|at| self.now < *at).min().unwrap_or(Instant::NEVER);
     }
 
     /// Whether this group shares budgets with others.
@@ -170,7 +171,7 @@ impl Raft {
     pub(crate) fn share_cache(&mut self, share: usize, free: usize) {
         self.shares_budgets = true;
         if self.log.cached_bytes() > free {
-            self.log.drop_spare(LogIndex::MAX, free.max(share), self.config.max_cached_bytes, self.quiesced);
+            self.log.drop_spare(LogIndex::MAX, free.max(share), self.config.max_cached_bytes, self.sleep.is_asleep());
         }
     }
 

@@ -16,8 +16,7 @@ impl Raft {
     #[must_use]
     pub fn having_applied(mut self, entry: LogId) -> Raft {
         if self.log.contains(entry) && self.log.commit_to(entry.index) {
-            self.verified = entry.index;
-            self.commit_at_start = entry.index;
+            self.integrity.commit_at_start = entry.index;
         }
         self
     }
@@ -41,7 +40,7 @@ impl Raft {
         let index = index.min(entry.index);
         // A crash may have kept applied entries, and lost the term in which they were committed. Then a leader of an
         // earlier term may rightly have others, which it can never commit.
-        if conflicts && (self.log.commit > self.commit_at_start || leader_commit >= index) {
+        if conflicts && (self.log.commit > self.integrity.commit_at_start || leader_commit >= index) {
             self.halt(from, index);
         }
         conflicts
@@ -49,7 +48,7 @@ impl Raft {
 
     #[cold]
     fn halt(&mut self, from: NodeId, index: LogIndex) {
-        self.halted = true;
+        self.integrity.is_halted = true;
         self.forget_leader();
         self.lose_forwarded_reads();
         self.reject(from, Anomaly::CommittedConflict);

@@ -3,16 +3,10 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use rand::RngExt;
-
 use crate::raft::Raft;
 use crate::state::{RoleState, Votes};
-use crate::types::{
-    Envelope, Event, HardState, Instant, Message, NodeId, StepDownReason, Term, VoteReply, VoteRequest, WakeReason,
-};
+use crate::types::{Envelope, Event, HardState, Instant, Message, NodeId, Term, VoteReply, VoteRequest, WakeReason};
 
-/// Pre-votes that a server begins at short intervals after its start. Its links may not be up yet for the first ones.
-const QUICK_ATTEMPTS: u8 = 10;
 /// An election timeout that is meant to keep a server from standing.
 const RELUCTANT_FROM: Duration = Duration::from_mins(1);
 
@@ -31,12 +25,12 @@ impl Raft {
     /// that was removing itself.
     pub(super) fn start_election_timer(&mut self) {
         self.reset_election_timer();
-        self.quick_attempts = if self.may_start_quickly() { QUICK_ATTEMPTS } else { 0 };
-        self.hasten_first_election();
+        self.election.set_quick_start(self.may_start_quickly());
+        self.election.use_quick_attempt(self.now, self.config.heartbeat_interval);
         let membership = self.memberships.current();
         let is_alone = self.is_voter() && membership.voters().len() == 1 && !membership.is_joint();
         if is_alone && (self.config.lease.is_none() || self.hard_state.current_term == Term(0)) {
-            self.election_at = self.now;
+            self.election.expire_at(self.now);
         }
     }
 
@@ -51,42 +45,19 @@ impl Raft {
             && config.election_timeout < RELUCTANT_FROM
     }
 
-    /// Brings the election timer forward to one to two heartbeat intervals, if a quick attempt is left. A leader that is
-    /// alive has time to be heard before.
-    fn hasten_first_election(&mut self) {
-        let Some(left) = self.quick_attempts.checked_sub(1) else { return };
-        self.quick_attempts = left;
-        let interval = (Instant(0) + self.config.heartbeat_interval).0;
-        let wait = interval.saturating_add(self.rng.random_range(0..=interval));
-        self.election_at = self.election_at.min(Instant(self.now.0.saturating_add(wait)));
-    }
-
-    /// Restarts the election timer with a random timeout from `[t, 2t)` (paper, section 5.2).
-    ///
-    /// t doubles after the first failed election, and again after the second: when votes take about an election timeout
-    /// to arrive, candidates would otherwise stop one another for ever.
+    /// Restarts the election timer with a random timeout (paper, section 5.2).
     pub(super) fn reset_election_timer(&mut self) {
-        const MOST_DOUBLINGS: u32 = 2;
-        /// Largest t, in election timeouts, however slow the disk is.
-        const MOST_TIMEOUTS: u64 = 64;
-        let mut base = self.election_base << self.failed_elections.min(MOST_DOUBLINGS);
-        if self.failed_elections > MOST_DOUBLINGS {
-            // A voter syncs its vote before it answers. If its disk is as slow as ours was, there is time for that now.
-            let sync = self.durability.latest().saturating_mul(2);
-            base = base.max(sync.min(self.election_base.saturating_mul(MOST_TIMEOUTS)));
-        }
-        let wait = base.saturating_add(self.rng.random_range(0..base));
-        (self.election_at, self.drawn_election_at) = (Instant(self.now.0.saturating_add(wait)), None);
+        self.election.reset(self.now, self.durability.latest());
     }
 
     /// The election timer ran out: begins a pre-vote, or an election if pre-votes are off, if this server may stand.
     pub(super) fn campaign(&mut self) {
         self.reset_election_timer();
         self.forget_leader();
-        self.hasten_first_election();
+        self.election.use_quick_attempt(self.now, self.config.heartbeat_interval);
         if !self.may_campaign() {
             // Ends a pre-vote or election that still goes on: a late answer must not decide it.
-            self.leave_role(StepDownReason::QuorumLost);
+            self.role = RoleState::Follower(None);
             return self.wake_voters();
         }
         let Some(term) = self.hard_state.current_term.next() else { return };
@@ -127,7 +98,7 @@ impl Raft {
     /// Not while its disk hangs, since it would be elected and commit nothing. Nor while it takes over a snapshot, or
     /// has [lost entries](Self::lost_entries) or [deleted](Self::having_deleted) them, since it lacks committed entries.
     fn may_campaign(&self) -> bool {
-        let lacks_entries = self.is_incomplete() || self.lost_entries() || self.is_returning();
+        let lacks_entries = self.is_incomplete() || self.integrity.lacks_entries(self.log.last_id());
         self.is_eligible() && !self.disk_hangs() && !lacks_entries
     }
 
@@ -173,8 +144,7 @@ impl Raft {
         self.hard_state = HardState { current_term: term, voted_for: Some(self.config.id) };
         self.durability.hard_state_changed();
         self.role = RoleState::Candidate(Votes { is_transfer: transfer, ..self.no_votes() });
-        self.election_open = true;
-        self.quick_attempts = 0;
+        self.election.voted();
         self.reset_election_timer();
         let request = VoteRequest { last_log: self.log.last_id(), transfer };
         self.for_each_voter(|raft, peer| raft.send_gated(peer, Message::RequestVote(request)));
@@ -190,7 +160,7 @@ impl Raft {
     /// In a first election nothing is repeated: if it fails, the next one follows soon. But elections become rare while
     /// they fail, and then each has to count.
     fn ask_again_at(&self) -> Instant {
-        if self.failed_elections == 0 { Instant::NEVER } else { self.now + self.config.heartbeat_interval }
+        if self.election.has_failed() { self.now + self.config.heartbeat_interval } else { Instant::NEVER }
     }
 
     /// Repeats the request to all voters that have not granted it, if it is time to. A refusal may be temporary: it
@@ -245,12 +215,15 @@ impl Raft {
         self.config.check_quorum
             && match self.role {
                 RoleState::Leader(_) => true,
-                _ => self.has_promised() || self.leader.is_some() && (self.quiesced || self.heard_within_timeout()),
+                _ => {
+                    self.has_promised()
+                        || self.leader().is_some() && (self.sleep.is_asleep() || self.heard_within_timeout())
+                }
             }
     }
 
     fn heard_within_timeout(&self) -> bool {
-        self.now.since(self.leader_heard_at) < self.config.election_timeout
+        self.now.since(self.election.leader_heard_at()) < self.config.election_timeout
     }
 
     /// Whether a leader may rely on this server's promise not to vote: see [`promise_ms`](Self::promise_ms).
@@ -271,8 +244,7 @@ impl Raft {
     /// Section 5.4.1: only a server whose log is at least as up-to-date as ours, with the entries that it has lost or
     /// deleted.
     fn is_up_to_date(&self, candidate: NodeId, request: VoteRequest) -> bool {
-        request.last_log >= self.log.last_id().max(self.former_last)
-            && self.lost.is_none_or(|lost| lost.are_held_by(candidate, request.last_log))
+        request.last_log >= self.log.last_id() && self.integrity.allows_vote(candidate, request.last_log)
     }
 
     // A vote does not depend on whether the candidate or this server is a member: if the candidate's log is longer, it
@@ -285,7 +257,7 @@ impl Raft {
             && !matches!(self.role, RoleState::Leader(_))
             // A server that sleeps refuses, and wakes. If the leader lives, the candidate hears it before it asks
             // again.
-            && !self.quiesced
+            && !self.sleep.is_asleep()
             && self.is_up_to_date(from, request);
         if self.config.early_election && term == self.hard_state.current_term && !self.is_up_to_date(from, request) {
             self.campaign_early(from);
@@ -304,18 +276,16 @@ impl Raft {
     ///
     /// If the leader lives, its next message restarts the timer. A newer term puts the timer back.
     fn campaign_early(&mut self, other: NodeId) {
-        if !matches!(self.role, RoleState::Follower) || self.leader.is_none() || self.quiesced {
+        if self.role.following().is_none() || self.sleep.is_asleep() {
             return;
         }
-        let misses_at = self.now.max(self.leader_heard_at + self.config.election_timeout);
+        let misses_at = self.now.max(self.election.leader_heard_at() + self.config.election_timeout);
         // Further voters may do the same. They must not split the votes.
-        let is_rival = |id: &NodeId| ![Some(self.config.id), Some(other), self.leader].contains(&Some(*id));
+        let is_rival = |id: &NodeId| ![Some(self.config.id), Some(other), self.leader()].contains(&Some(*id));
         let voters = self.memberships.voters();
         let has_rivals = voters.incoming.iter().chain(voters.outgoing).any(is_rival);
-        let most = if has_rivals { (Instant(0) + self.config.election_timeout / 4).0 } else { 0 };
-        let wait = self.rng.random_range(0..=most);
-        self.drawn_election_at.get_or_insert(self.election_at);
-        self.election_at = self.election_at.min(Instant(misses_at.0.saturating_add(wait)));
+        let spread = if has_rivals { self.config.election_timeout / 4 } else { Duration::ZERO };
+        self.election.bring_forward(misses_at, spread);
     }
 
     pub(super) fn on_request_vote(&mut self, from: NodeId, term: Term, request: VoteRequest) {
@@ -330,9 +300,10 @@ impl Raft {
         if granted && current.voted_for.is_none() {
             self.hard_state.voted_for = Some(from);
             self.durability.hard_state_changed();
-            self.role = RoleState::Follower;
-            self.election_open = true;
-            self.quick_attempts = 0;
+            if matches!(self.role, RoleState::PreCandidate(_)) {
+                self.role = RoleState::Follower(None);
+            }
+            self.election.voted();
             self.reset_election_timer();
         }
         let answer = Message::RequestVoteReply(VoteReply { election: term, granted });
@@ -372,7 +343,7 @@ impl Raft {
         let (votes, pre_vote) = match &self.role {
             RoleState::PreCandidate(votes) => (&votes.answers, true),
             RoleState::Candidate(votes) => (&votes.answers, false),
-            RoleState::Follower | RoleState::Leader(_) => return,
+            RoleState::Follower(_) | RoleState::Leader(_) => return,
         };
         let (own, votes_itself) = (self.config.id, self.is_voter());
         let granted =
@@ -390,7 +361,7 @@ impl Raft {
             self.become_leader();
         } else if lost {
             // Wait for the next timeout; the vote stays given.
-            self.leave_role(StepDownReason::QuorumLost);
+            self.role = RoleState::Follower(None);
         }
     }
 }

@@ -1,11 +1,8 @@
 //! For the exhaustive search (`sim::explore`): recognizes servers that are in the same state, apart from the time.
 
-use rand::SeedableRng;
-use rand::rngs::SmallRng;
-
-use crate::flow::{CommitRate, Lag};
+use crate::flow::Lag;
 use crate::raft::Raft;
-use crate::state::{Followers, Leader, LeadershipTransfer, RoleState, Yielded};
+use crate::state::{Followers, Integrity, Leader, LeadershipTransfer, RoleState, Throttling, Yielded};
 use crate::types::{Instant, LogId, LogIndex, NodeId};
 
 impl Raft {
@@ -16,17 +13,17 @@ impl Raft {
     /// last completed one on. The same events can follow, if time may pass at any speed. Only whether a leader was
     /// heard lately is kept, because votes depend on it.
     pub(crate) fn forget_time(&mut self, now: Instant) -> u64 {
-        let protects = self.config.check_quorum && (self.leader.is_some() || self.config.lease.is_some());
-        let lately = protects && self.now.since(self.leader_heard_at) < self.config.election_timeout;
-        self.leader_heard_at = if lately { now } else { Instant(0) };
-        self.election_at = now + self.config.election_timeout * 2;
-        (self.election_open, self.failed_elections) = (false, 0);
+        let protects = self.config.check_quorum && (self.leader().is_some() || self.config.lease.is_some());
+        let lately = protects && self.now.since(self.election.leader_heard_at()) < self.config.election_timeout;
+        self.election.forget_time(now + self.config.election_timeout * 2, if lately { now } else { Instant(0) });
         self.forwarded.forget_time(now);
         self.now = now;
         self.yielded = Yielded::default();
         self.lag = Lag::new(LogIndex::ZERO);
         self.log.forget_total();
-        self.rng = SmallRng::seed_from_u64(0);
+        if let Some(following) = self.role.following_mut() {
+            following.normalise(self.log.commit);
+        }
         if let RoleState::PreCandidate(votes) | RoleState::Candidate(votes) = &mut self.role {
             // `is_transfer` matters only where followers are throttled.
             (votes.again_at, votes.is_transfer) = (Instant::NEVER, false);
@@ -36,22 +33,21 @@ impl Raft {
                 progress,
                 heartbeat_at,
                 reads,
-                // Matters only where followers are throttled.
-                others_suffice,
-                held_until,
-                throttle_suspended: _,
+                throttling,
+                inherited_need,
                 transfer,
                 lease_void: _,
                 notify_commit_at,
                 busy_at,
                 yield_at,
-                commit_rate,
             } = leader;
             *notify_commit_at = notify_commit_at.map(|_| now + self.config.commit_notification_delay);
             *heartbeat_at = now + self.config.heartbeat_interval;
             (*busy_at, *yield_at) = (now, now);
-            **commit_rate = CommitRate::default();
-            (*others_suffice, *held_until) = (false, Instant::NEVER);
+            // No follower is throttled in an exploration.
+            *throttling = Throttling::new(false);
+            // See `needed_after` in `fingerprint`.
+            *inherited_need = LogIndex::ZERO;
             reads.begun.clear();
             (reads.newest_at, reads.next_at, reads.all_asked_at) = (now, Instant::NEVER, Instant::NEVER);
             reads.waiting.iter_mut().for_each(|read| read.since = now);
@@ -71,66 +67,38 @@ impl Raft {
         // Names every field, so that a new one has to be thought of here.
         let Raft {
             config,
-            memberships,
-            settled,
-            belongs,
+            now,
             hard_state,
             log,
             durability,
+            memberships,
             role,
-            leader,
-            leader_heard_at,
-            // Part of the settings.
-            election_base: _,
-            election_at,
-            // Never set in an exploration.
-            drawn_election_at: _,
-            quick_attempts: _,
-            election_open,
-            failed_elections,
+            election,
+            applying,
+            restoring,
+            forwarded,
+            sleep,
+            // The two that are left out matter only after a disk has lost entries, which none does in an exploration.
+            integrity: Integrity { lost, is_halted, deleted_last: _, commit_at_start: _ },
+            belonging,
+            // Only reported to the outside.
+            replay: _,
             // Affect only timing, and who leads next.
             yielded: _,
             lag: _,
-            quiesced,
-            vigil,
-            forwarded,
-            verified,
-            // These matter only after a disk has lost entries, which none does in an exploration.
-            heartbeat_commit: _,
-            commit_at_start: _,
-            former_last: _,
-            lost,
-            halted,
-            owed_ack,
-            told_match,
-            // Reported to the outside. The core only drops entries from memory by them, and those of explorations are
+            // Reported to the outside. The core only drops entries from memory by it, and those of explorations are
             // too few for that.
             needed_after: _,
-            inherited_need: _,
-            // Only reported to the outside.
-            leader_commit: _,
-            replay_end: _,
-            // Affects only timing.
-            rng: _,
-            now,
-            next_epoch,
-            next_read,
-            next_fetch,
-            apply_fetch,
-            applying,
-            applying_bytes,
-            restoring,
+            // Never set in an exploration.
+            shares_budgets: _,
+            serials,
             out,
             // Only tells whether output is worth taking.
             has_output: _,
-            // Never set in an exploration.
-            shares_budgets: _,
         } = self;
         debug_assert!(out.is_empty(), "the output belongs to the state until it is taken");
-        (config, memberships, settled, belongs, hard_state, log, durability, role).hash(hasher);
-        (leader, leader_heard_at, election_at, verified, owed_ack, told_match).hash(hasher);
-        (election_open, failed_elections, quiesced, vigil, forwarded, lost, halted).hash(hasher);
-        (now, next_epoch, next_read, next_fetch, apply_fetch, applying, applying_bytes, restoring).hash(hasher);
+        (config, now, hard_state, log, durability, memberships, role, election.leader_heard_at()).hash(hasher);
+        (applying, restoring, forwarded, sleep, lost, is_halted, belonging, serials).hash(hasher);
     }
 
     /// Heartbeat rounds begun in this leadership, and the most appends sent to any one follower.
@@ -158,23 +126,23 @@ impl Raft {
 
     /// The last entry that this server knows to have [lost](Self::lost_entries), with the term of the leader that said so.
     pub(crate) fn last_lost(&self) -> Option<LogId> {
-        self.lost.map(|lost| LogId::new(lost.term, lost.index))
+        self.integrity.lost.map(|lost| LogId::new(lost.term, lost.index))
     }
 
     /// The number that a [`Quiesce`](crate::Quiesce) must name.
     #[cfg(feature = "fuzzing")]
-    pub(crate) fn vigil(&self) -> u64 {
-        self.vigil
+    pub(crate) fn wake_epoch(&self) -> u64 {
+        self.sleep.wake_epoch()
     }
 
     /// Number of reads requested since the server started.
     pub(crate) fn reads_asked(&self) -> u64 {
-        self.next_read - 1
+        self.serials.read
     }
 
     /// Whether votes are refused for the sake of a leader that was heard lately. Call
     /// [`forget_time`](Self::forget_time) before.
     pub(crate) fn protects_leader(&self) -> bool {
-        matches!(self.role, RoleState::Follower) && self.leader_heard_at.0 > 0
+        matches!(self.role, RoleState::Follower(_)) && self.election.leader_heard_at().0 > 0
     }
 }

@@ -1,39 +1,44 @@
 //! The receiver's side of AppendEntries and heartbeats (paper, section 5.3 and Figure 2).
 
 use crate::raft::Raft;
-use crate::state::RoleState;
+use crate::state::{Following, RoleState};
 use crate::types::{
-    Anomaly, AppendAck, AppendEntries, AppendReject, Entries, EntryRef, Event, Heartbeat, HeartbeatReply, LogIndex,
-    Membership, Message, NO_EPOCH, NodeId, StepDownReason, WakeReason,
+    Anomaly, AppendEntries, AppendReject, Entries, EntryRef, Event, Heartbeat, HeartbeatReply, LogIndex, Membership,
+    Message, NO_EPOCH, NodeId, WakeReason,
 };
 
 impl Raft {
     /// Takes `from` for the leader of the current term, follows it, and restarts the election timer. `false` if two
     /// servers claim to lead the same term.
     pub(super) fn follow(&mut self, from: NodeId) -> bool {
-        if matches!(self.role, RoleState::Leader(_)) || self.leader.is_some_and(|leader| leader != from) {
-            self.reject(from, Anomaly::TwoLeaders);
-            return false;
+        match &self.role {
+            RoleState::Follower(Some(following)) if following.leader == from => self.wake(WakeReason::Message),
+            RoleState::Follower(Some(_)) | RoleState::Leader(_) => {
+                self.reject(from, Anomaly::TwoLeaders);
+                return false;
+            }
+            RoleState::Follower(None) | RoleState::PreCandidate(_) | RoleState::Candidate(_) => {
+                self.role = RoleState::Follower(Some(Following::new(from)));
+                self.election.set_quick_start(false);
+                self.yielded.leads(self.now);
+                self.out.events.push(Event::LeaderChanged { term: self.hard_state.current_term, leader: Some(from) });
+            }
         }
-        self.wake(WakeReason::Message);
-        if self.leader.is_none() {
-            self.leave_role(StepDownReason::NewerTerm);
-            self.forget_leader();
-            self.leader = Some(from);
-            self.quick_attempts = 0;
-            self.yielded.leads(self.now);
-            self.out.events.push(Event::LeaderChanged { term: self.hard_state.current_term, leader: self.leader });
-        }
-        self.leader_heard_at = self.now;
-        (self.election_open, self.failed_elections) = (false, 0);
+        self.election.heard_leader(self.now);
+        self.election.decided();
         self.reset_election_timer();
         true
+    }
+
+    /// Up to where the log is known to equal the leader's. Without a leader, that is the commit index.
+    pub(super) fn verified(&self) -> LogIndex {
+        self.role.following().map_or(self.log.commit, |following| following.verified(self.log.commit))
     }
 
     /// Whether the memberships in this log may be of long ago: see [`Status::is_replaying`](crate::Status::is_replaying).
     #[inline]
     pub(super) fn is_replaying(&self) -> bool {
-        match self.replay_end {
+        match self.replay.end {
             Some(end) => self.log.commit < end,
             None => !self.memberships.has_had_member(self.config.id, self.config.identity),
         }
@@ -44,7 +49,7 @@ impl Raft {
     fn note_replay(&mut self, leader_commit: LogIndex) {
         let is_member = || self.memberships.current().has_member(self.config.id, self.config.identity);
         let replays = self.is_replaying() || leader_commit > self.log.last_index() && !is_member();
-        self.replay_end = Some(if replays { leader_commit } else { LogIndex::ZERO });
+        self.replay.end = Some(if replays { leader_commit } else { LogIndex::ZERO });
     }
 
     pub(super) fn on_append(&mut self, from: NodeId, append: &mut AppendEntries) {
@@ -72,10 +77,16 @@ impl Raft {
         if !self.merge(from, std::mem::take(&mut append.entries), changes) {
             return;
         }
-        // All that is committed matches the leader's log, even if these entries end below the start of this log.
-        self.verified = self.verified.max(last_new).max(self.log.commit);
+        self.accept(append.epoch, last_new);
         self.follow_commit(from, append.leader_commit);
-        self.owed_ack = Some(append.epoch);
+    }
+
+    /// Notes that the log equals the leader's up to `last`, and that the leader waits for an acknowledgement.
+    #[inline]
+    pub(super) fn accept(&mut self, epoch: u64, last: LogIndex) {
+        if let Some(following) = self.role.following_mut() {
+            following.accepted(epoch, last);
+        }
     }
 
     /// Handles the usual append: one segment of the leader's own term, which continues this log and holds no
@@ -97,9 +108,8 @@ impl Raft {
         if let Some(segment) = append.entries.take_only() {
             self.log.append(segment);
         }
-        self.verified = self.verified.max(self.log.last_index()).max(self.log.commit);
+        self.accept(append.epoch, self.log.last_index());
         self.follow_commit(from, append.leader_commit);
-        self.owed_ack = Some(append.epoch);
         true
     }
 
@@ -126,7 +136,7 @@ impl Raft {
         if from_index > last {
             return true;
         }
-        if from_index <= self.log.commit.max(self.verified.min(self.log.last_index())) {
+        if from_index <= self.verified().min(self.log.last_index()) {
             // Neither a committed entry nor one that this very leader has sent before can change.
             self.reject(from, Anomaly::CommittedConflict);
             return false;
@@ -178,8 +188,9 @@ impl Raft {
         if leader_commit > LogIndex::MAX {
             return self.reject(from, Anomaly::OutOfRange);
         }
-        self.leader_commit = leader_commit;
-        self.learn_commit(leader_commit.max(self.forwarded.committed()).min(self.verified));
+        self.replay.leader_commit = leader_commit;
+        let Some(following) = self.role.following() else { return };
+        self.learn_commit(leader_commit.max(following.read_commit).min(following.verified(self.log.commit)));
     }
 
     /// Takes the entries up to `index`, which match the leader's, for committed.
@@ -189,8 +200,10 @@ impl Raft {
 
     /// Refuses an append because this log has no entry at `prev_log`, or another one.
     fn refuse_append(&mut self, from: NodeId, append: &AppendEntries) {
-        if append.prev_log.index <= self.heartbeat_commit {
-            self.note_lost(from, self.heartbeat_commit);
+        if let Some(following) = self.role.following()
+            && append.prev_log.index <= following.heartbeat_commit
+        {
+            self.note_lost(from, following.heartbeat_commit);
         }
         let end = self.log.last_index().min(append.prev_log.index);
         let reject = AppendReject {
@@ -223,27 +236,26 @@ impl Raft {
             if heartbeat.commit > LogIndex::MAX || self.note_lost(from, heartbeat.commit) {
                 self.reject(from, Anomaly::CommitBeyondLog);
             }
-        } else {
-            self.heartbeat_commit = self.heartbeat_commit.max(heartbeat.commit);
+        } else if let Some(following) = self.role.following_mut() {
+            following.heartbeat_commit = following.heartbeat_commit.max(heartbeat.commit);
             // An old copy of the disk may hold other entries than were acknowledged. A log that ends in the leader's
             // term matches as a whole. Of any other, the reply makes the leader compare the rest.
             let matches = self.log.last_id().term == self.hard_state.current_term;
-            self.learn_commit(if matches { heartbeat.commit } else { heartbeat.commit.min(self.verified) });
-            self.verified = self.verified.max(self.log.commit);
+            self.learn_commit(if matches { heartbeat.commit } else { heartbeat.commit.min(self.verified()) });
         }
         if let Some(round) = heartbeat.round {
-            let match_index = self.verified.min(self.durability.durable());
+            let match_index = self.verified().min(self.durability.durable());
             let is_behind = self.is_behind();
             self.send_gated(
                 from,
                 Message::HeartbeatReply(HeartbeatReply {
                     epoch: heartbeat.epoch,
                     round,
-                    received: self.verified,
+                    received: self.verified(),
                     match_index,
                     promise_ms: self.promise_ms(),
                     priority: self.config.priority,
-                    vigil: self.vigil,
+                    vigil: self.sleep.wake_epoch(),
                     is_behind,
                 }),
             );
@@ -256,7 +268,7 @@ impl Raft {
     pub(super) fn refuse_stale_heartbeat(&mut self, from: NodeId, heartbeat: Heartbeat) {
         if let Some(round) = heartbeat.round {
             let zero = LogIndex::ZERO;
-            let (epoch, promise_ms, priority, vigil) = (NO_EPOCH, 0, self.config.priority, self.vigil);
+            let (epoch, promise_ms, priority, vigil) = (NO_EPOCH, 0, self.config.priority, self.sleep.wake_epoch());
             let (received, match_index, is_behind) = (zero, zero, true);
             let reply = HeartbeatReply { epoch, round, received, match_index, promise_ms, priority, vigil, is_behind };
             self.send(from, Message::HeartbeatReply(reply));
@@ -266,16 +278,12 @@ impl Raft {
     /// Acknowledges what is verified and durable, once for all appends that have come in and all writes that have
     /// completed since the last time.
     pub(super) fn acknowledge(&mut self) {
-        let (Some(epoch), Some(leader)) = (self.owed_ack, self.leader) else { return };
-        let match_index = self.verified.min(self.durability.durable());
-        let complete = match_index == self.verified;
-        let news = match_index > self.told_match || complete;
-        if news && self.durability.hard_state_durable() {
-            self.told_match = match_index;
-            if complete {
-                self.owed_ack = None;
-            }
-            self.send(leader, Message::AppendAck(AppendAck { epoch, match_index }));
+        let Some(following) = self.role.following_mut() else { return };
+        if self.durability.hard_state_durable()
+            && let Some(ack) = following.take_ack(self.log.commit, self.durability.durable())
+        {
+            let leader = following.leader;
+            self.send(leader, Message::AppendAck(ack));
         }
     }
 }

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use crate::flow::Lag;
 use crate::raft::Raft;
-use crate::state::{Leader, Progress, Reads, RoleState};
+use crate::state::{Leader, Progress, Reads, RoleState, Throttling};
 use crate::types::{
     Anomaly, AppendAck, AppendEntries, AppendReject, ENTRY_HEADER, Entries, EntryKind, Event, FetchId, Heartbeat,
     HeartbeatReply, Instant, LogId, LogIndex, Message, NodeId, ProposeError, Proposed, Segment, WakeReason,
@@ -16,36 +16,25 @@ pub(crate) const RETRY_AFTER: Duration = Duration::from_millis(10);
 impl Raft {
     pub(super) fn become_leader(&mut self) {
         let term = self.hard_state.current_term;
-        let last = self.log.last_index();
-        let progress = self.progress_of_all();
-        // The first appends go out at once and announce the leader.
-        let heartbeat_at = self.config.heartbeat_after(self.now);
-        let reads = Reads::new(self.forwarded.take().collect());
-        let yield_at = self.first_yield_at();
-        let (transfer, lease_void, notify_commit_at, busy_at) = (None, false, None, self.now);
-        let others_suffice = matches!(&self.role, RoleState::Candidate(votes) if votes.is_transfer);
-        self.inherited_need = self.needed_after;
-        self.replay_end = Some(LogIndex::ZERO);
-        self.lag = Lag::new(last);
+        let is_transfer = matches!(&self.role, RoleState::Candidate(votes) if votes.is_transfer);
         self.role = RoleState::Leader(Leader {
-            progress,
-            heartbeat_at,
-            reads,
-            others_suffice,
-            held_until: Instant::NEVER,
-            throttle_suspended: false,
-            transfer,
-            lease_void,
-            notify_commit_at,
-            busy_at,
-            yield_at,
-            commit_rate: Box::default(),
+            progress: self.progress_of_all(),
+            // The first appends go out at once and announce the leader.
+            heartbeat_at: self.config.heartbeat_after(self.now),
+            reads: Reads::new(self.forwarded.take().collect()),
+            throttling: Throttling::new(is_transfer),
+            inherited_need: self.needed_after,
+            transfer: None,
+            lease_void: false,
+            notify_commit_at: None,
+            busy_at: self.now,
+            yield_at: self.first_yield_at(),
         });
-        (self.election_open, self.failed_elections) = (false, 0);
-        self.forget_leader();
-        self.leader = Some(self.config.id);
+        self.election.decided();
+        self.replay.end = Some(LogIndex::ZERO);
+        self.lag = Lag::new(self.log.last_index());
         self.out.events.push(Event::BecameLeader { term });
-        self.out.events.push(Event::LeaderChanged { term, leader: self.leader });
+        self.out.events.push(Event::LeaderChanged { term, leader: Some(self.config.id) });
         // A membership change in progress must not wait for a command.
         if (self.config.no_op_on_election || self.memberships.index() > self.log.commit)
             && let Some(no_op) = self.pack_next(EntryKind::NoOp, &[b""])
@@ -65,9 +54,9 @@ impl Raft {
         self.now = self.now.max(now);
         if !matches!(self.role, RoleState::Leader(_)) {
             // A client is waiting: wake up, so that a dead leader is noticed.
-            self.has_output |= self.quiesced;
+            self.has_output |= self.sleep.is_asleep();
             self.wake_with_leader(WakeReason::Request);
-            return Err(ProposeError::NotLeader { hint: self.leader });
+            return Err(ProposeError::NotLeader { hint: self.leader() });
         }
         if let Some(to) = self.transferring_to() {
             return Err(ProposeError::Transferring { to, retry_after: RETRY_AFTER });
@@ -249,7 +238,7 @@ impl Raft {
     /// Announces new commits: usually the next append carries the commit index, but if none comes within
     /// [`Config::commit_notification_delay`](crate::Config::commit_notification_delay), a heartbeat does.
     fn notify_commits(&mut self) {
-        if self.quiesced {
+        if self.sleep.is_asleep() {
             // `Quiesce` has told the followers already, and a heartbeat would wake them.
             return;
         }
@@ -317,7 +306,7 @@ impl Raft {
         let RoleState::Leader(leader) = &self.role else { return None };
         let (start, last) = (self.log.start().index, self.log.last_index());
         let members = leader.progress.values().filter(|progress| progress.leaves_at.is_none());
-        let places = members.map(|progress| progress.needs_after().unwrap_or(self.inherited_need));
+        let places = members.map(|progress| progress.needs_after().unwrap_or(leader.inherited_need));
         // A follower that needs compacted entries gets a snapshot, and does not count.
         Some(places.filter(|at| *at >= start).min().unwrap_or(last))
     }

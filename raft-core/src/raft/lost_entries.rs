@@ -4,28 +4,8 @@
 //! index. It then tracks the follower anew, and the follower keeps out of elections that could lose what it had.
 
 use crate::raft::Raft;
-use crate::types::{Entries, Event, Heartbeat, LogId, LogIndex, Message, NodeId, Term, WakeReason};
-
-/// Committed entries that this server has acknowledged and lost.
-#[derive(Clone, Copy, Debug)]
-#[cfg_attr(feature = "sim", derive(Hash))]
-pub(super) struct Lost {
-    /// The last of them.
-    pub(super) index: LogIndex,
-    /// The leader that has said so, and its term.
-    leader: NodeId,
-    pub(super) term: Term,
-}
-
-impl Lost {
-    /// Whether a candidate whose log ends with `last` is sure to have these entries.
-    ///
-    /// Their terms are unknown. But an entry of the leader's term, or of a later one, follows on all that the leader
-    /// had committed below it. The leader itself may have appended no entry in its term.
-    pub(super) fn are_held_by(self, candidate: NodeId, last: LogId) -> bool {
-        last.index >= self.index && (last.term >= self.term || candidate == self.leader)
-    }
-}
+use crate::state::Lost;
+use crate::types::{Entries, Event, Heartbeat, LogIndex, Message, NodeId, WakeReason};
 
 impl Raft {
     /// Whether this server knows that it has lost committed entries which it had acknowledged, and does not have them
@@ -34,7 +14,7 @@ impl Raft {
     /// Meanwhile it does not stand for election, and votes only for a candidate that has these entries. After a restart
     /// this is `false` until the leader's next heartbeat.
     pub fn lost_entries(&self) -> bool {
-        self.lost.is_some()
+        self.integrity.lost.is_some()
     }
 
     /// As a follower: the log lacks entries up to `index`, which a heartbeat has named as acknowledged and committed.
@@ -42,9 +22,9 @@ impl Raft {
     #[cold]
     pub(super) fn note_lost(&mut self, leader: NodeId, index: LogIndex) -> bool {
         // A server that has deleted its log knows of that, and the leader may not.
-        let is_news = !self.is_returning() && self.lost.is_none_or(|lost| lost.index < index);
+        let is_news = !self.is_returning() && self.integrity.lost.is_none_or(|lost| lost.index < index);
         if is_news {
-            self.lost = Some(Lost { index, leader, term: self.hard_state.current_term });
+            self.integrity.lost = Some(Lost { index, leader, term: self.hard_state.current_term });
             self.out.events.push(Event::EntriesLost { leader, index });
         }
         is_news
@@ -52,7 +32,10 @@ impl Raft {
 
     /// As a follower: forgets the loss once the disk has the entries again.
     pub(super) fn check_lost(&mut self) {
-        if let Some(lost) = self.lost.take_if(|lost| lost.index <= self.verified.min(self.durability.durable())) {
+        if let Some(lost) = self.integrity.lost
+            && lost.index <= self.verified().min(self.durability.durable())
+        {
+            self.integrity.lost = None;
             self.out.events.push(Event::EntriesRegained { index: lost.index });
         }
     }
@@ -77,9 +60,8 @@ impl Raft {
     /// The new epoch keeps acknowledgements from before the loss, which may still be on their way, from counting.
     #[cold]
     pub(super) fn forget_match(&mut self, follower: NodeId, last_index: LogIndex) {
-        let (epoch, now, patience) = (self.next_epoch, self.now, self.config.heartbeat_interval);
+        let (epoch, now, patience) = (self.serials.next_epoch(), self.now, self.config.heartbeat_interval);
         let (last, commit, needed_after) = (self.log.last_index(), self.log.commit, self.needed_after);
-        self.next_epoch += 1;
         let Some(progress) = self.progress_mut(follower) else { return };
         let (match_index, lost) = (progress.match_index, progress.heartbeat_commit(commit));
         progress.restart(epoch, last, now, patience);

@@ -24,14 +24,15 @@ use rand::{RngExt, SeedableRng};
 
 use crate::flow::Lag;
 use crate::log::{Durability, Log, Memberships};
-use crate::state::{Forwarded, Progress, ReadOrigin, Restoring, RoleState, Yielded};
+use crate::state::{
+    Applying, Belonging, ElectionTimer, Forwarded, Integrity, Leader, Progress, ReadOrigin, Replay, Restoring,
+    RoleState, Serials, Sleep, Yielded,
+};
 use crate::types::{
     Anomaly, Config, ConfigError, Entries, Envelope, Event, Fetch, FetchId, HardState, Input, Instant, LogId, LogIndex,
-    Message, NodeId, Output, Pending, ReadId, ReadOutcome, Recovered, StepDownReason, Term, WakeReason, Write,
-    WriteSeq,
+    Message, NodeId, Output, Pending, ReadOutcome, Recovered, StepDownReason, Term, WakeReason, Write, WriteSeq,
 };
 pub(crate) use leader::RETRY_AFTER;
-use lost_entries::Lost;
 
 /// One server of a Raft cluster, as a deterministic state machine. See the [crate]'s documentation for the order of calls.
 ///
@@ -47,87 +48,38 @@ use lost_entries::Lost;
 #[derive(Clone, Debug)]
 pub struct Raft {
     config: Config,
-    memberships: Memberships,
-    /// Up to this index, committed memberships have been checked for the removal of this server: see
-    /// [`Raft::notice_removal`].
-    settled: LogIndex,
-    /// Whether this server is a member as of `settled`.
-    belongs: bool,
-    hard_state: HardState,
-    log: Log,
-    durability: Durability,
-    role: RoleState,
-    /// The leader of the current term, once it is known.
-    leader: Option<NodeId>,
-    /// When a leader was last heard. Also set at the start, and when a follower wakes up.
-    leader_heard_at: Instant,
-    /// [`Config::election_timeout`] in nanoseconds: at least 1, and small enough to be doubled without overflow.
-    election_base: u64,
-    /// Short election timeouts that are left: see [`Config::quick_start`]. Zero once this server has stood, voted, or
-    /// heard a leader.
-    quick_attempts: u8,
-    /// When to campaign, unless a leader is heard before.
-    election_at: Instant,
-    /// What `election_at` was drawn as, if [`campaign_early`](Raft::campaign_early) has brought it forward.
-    drawn_election_at: Option<Instant>,
-    /// This server has stood or voted in an election that has produced no leader yet.
-    election_open: bool,
-    /// Failed elections since a leader was last heard.
-    failed_elections: u32,
-    /// Past leadership transfers that this server began by itself, and how long to wait before the next.
-    yielded: Yielded,
-    /// Whether the group sleeps, as far as this server knows; only set on a follower or a leader. See
-    /// [`Config::quiesce_after`].
-    quiesced: bool,
-    /// See [`HeartbeatReply::vigil`](crate::HeartbeatReply::vigil). Random at the start.
-    vigil: u64,
-    /// Reads that wait for a read index from the leader.
-    forwarded: Forwarded,
-    /// As a follower: up to here the log is known to equal the current leader's.
-    verified: LogIndex,
-    /// As a follower: the highest commit index in the current leader's heartbeats. This server has acknowledged that much.
-    heartbeat_commit: LogIndex,
-    /// See [`Raft::lost_entries`].
-    lost: Option<Lost>,
-    /// See [`Raft::having_deleted`].
-    former_last: LogId,
-    /// What this server knew to be committed when it started.
-    commit_at_start: LogIndex,
-    /// See [`Event::CommittedConflict`]. Only set on a follower.
-    halted: bool,
-    /// As a follower: the acknowledgement that is owed to the leader, by epoch.
-    owed_ack: Option<u64>,
-    /// As a follower: the match index that the last acknowledgement told.
-    told_match: LogIndex,
-    /// The last [`Raft::needed_after`] that a leader reported, or that this server determined as the leader.
-    needed_after: LogIndex,
-    /// As a leader: the `needed_after` that the previous leader reported. Used for followers that have acknowledged
-    /// nothing in this term.
-    inherited_need: LogIndex,
-    /// The commit index that a leader has named last. It may lie beyond this log.
-    leader_commit: LogIndex,
-    /// The commit index at which a [replay](crate::Status::is_replaying) ends; zero if there is none. `None` until this
-    /// server has got an append, or has led.
-    replay_end: Option<LogIndex>,
-    rng: SmallRng,
     /// The latest time handed in.
     now: Instant,
-    next_epoch: u64,
-    next_read: u64,
-    next_fetch: u64,
-    /// The read from disk that brings the next entries to apply.
-    apply_fetch: Option<FetchId>,
-    /// Batches that the state machine has and has not reported as applied: last index and bytes of each, and the sum of
-    /// the bytes.
-    applying: std::collections::VecDeque<(LogIndex, usize)>,
-    applying_bytes: usize,
+
+    // The state of the paper's Figure 2.
+    hard_state: HardState,
+    /// The entries, with the commit index and the applied index.
+    log: Log,
+    durability: Durability,
+    memberships: Memberships,
+    role: RoleState,
+    election: ElectionTimer,
+    applying: Applying,
+
+    // The state of the extensions, as far as it outlives a role.
     restoring: Restoring,
+    forwarded: Forwarded,
+    sleep: Sleep,
+    integrity: Integrity,
+    belonging: Belonging,
+    replay: Replay,
+    yielded: Yielded,
     lag: Lag,
+    /// The last [`Raft::needed_after`] that a leader reported, or that this server determined as the leader.
+    needed_after: LogIndex,
+    /// Whether this group shares budgets with others. Committed entries then need a [permit](Raft::permit).
+    shares_budgets: bool,
+
+    // The output.
+    serials: Serials,
     out: Pending,
     /// See [`Raft::has_output`].
     has_output: bool,
-    /// Whether this group shares budgets with others. Committed entries then need a [permit](Raft::permit).
-    shares_budgets: bool,
 }
 
 impl Raft {
@@ -140,58 +92,35 @@ impl Raft {
         let installed = crate::log::recovery::check(&recovered)?;
         let Recovered { hard_state, log_start, runs, last_index, applied, membership, changes, restored: _ } =
             recovered;
-        let election_base = (Instant(0) + config.election_timeout).0.clamp(1, u64::MAX >> 4);
         let seed = config.seed ^ config.id.0.wrapping_mul(0x9E37_79B9_7F4A_7C15);
         // From the lower half of the range, so that counting up cannot overflow.
         let mut names = SmallRng::seed_from_u64(!seed);
         let (first_request, wake_epoch) = (names.random_range(1..u64::MAX / 2), names.random_range(1..u64::MAX / 2));
         let memberships = Memberships::new(log_start.index, membership, changes);
+        let is_member = memberships.at(applied).has_member(config.id, config.identity);
         let mut raft = Raft {
-            settled: memberships.index().min(applied),
-            belongs: memberships.at(applied).has_member(config.id, config.identity),
+            election: ElectionTimer::new(config.election_timeout, seed, now),
+            belonging: Belonging { checked: memberships.index().min(applied), is_member },
             config,
-            memberships,
+            now,
             hard_state,
             log: Log::new(log_start, runs, last_index, applied),
             durability: Durability::new(last_index),
-            role: RoleState::Follower,
-            leader: None,
-            leader_heard_at: now,
-            election_base,
-            quick_attempts: 0,
-            election_at: now,
-            drawn_election_at: None,
-            election_open: false,
-            failed_elections: 0,
-            yielded: Yielded::default(),
-            quiesced: false,
-            vigil: wake_epoch,
-            forwarded: Forwarded::new(first_request),
-            verified: applied,
-            heartbeat_commit: LogIndex::ZERO,
-            lost: None,
-            former_last: LogId::ZERO,
-            commit_at_start: applied,
-            halted: false,
-            owed_ack: None,
-            told_match: LogIndex::ZERO,
-            needed_after: log_start.index,
-            leader_commit: LogIndex::ZERO,
-            replay_end: None,
-            inherited_need: log_start.index,
-            rng: SmallRng::seed_from_u64(seed),
-            now,
-            next_epoch: 1,
-            next_read: 1,
-            next_fetch: 1,
-            apply_fetch: None,
-            applying: std::collections::VecDeque::new(),
-            applying_bytes: 0,
+            memberships,
+            role: RoleState::Follower(None),
+            applying: Applying::default(),
             restoring: Restoring::default(),
+            forwarded: Forwarded::new(first_request),
+            sleep: Sleep::awake(wake_epoch),
+            integrity: Integrity { commit_at_start: applied, ..Integrity::default() },
+            replay: Replay::default(),
+            yielded: Yielded::default(),
             lag: Lag::new(last_index),
+            needed_after: log_start.index,
+            shares_budgets: false,
+            serials: Serials::default(),
             out: Pending::default(),
             has_output: true,
-            shares_budgets: false,
         };
         if let Some(start) = installed {
             raft.finish_install(start);
@@ -242,7 +171,7 @@ impl Raft {
             Input::Fetched { id, entries } => self.fetched(id, &entries),
             Input::LinkReset(peer) => self.link_reset(peer),
             Input::SnapshotSent { to, epoch, last } => self.snapshot_sent(to, epoch, last),
-            Input::SnapshotReceived(_) if self.halted => {}
+            Input::SnapshotReceived(_) if self.integrity.is_halted => {}
             Input::SnapshotReceived(received) => self.snapshot_received(received),
             Input::Restored(id) => self.restored(id),
         }
@@ -274,19 +203,19 @@ impl Raft {
     /// The deadline, apart from reads that wait for a round.
     pub(crate) fn timer_due_at(&self) -> Instant {
         match &self.role {
-            RoleState::Follower if self.quiesced || self.halted => Instant::NEVER,
+            RoleState::Follower(_) if self.sleep.is_asleep() || self.integrity.is_halted => Instant::NEVER,
             RoleState::Leader(leader) => {
-                let mut at = if self.quiesced { Instant::NEVER } else { leader.round_due_at() };
-                if self.config.check_quorum && !self.quiesced {
+                let mut at = if self.sleep.is_asleep() { Instant::NEVER } else { leader.round_due_at() };
+                if self.config.check_quorum && !self.sleep.is_asleep() {
                     at = at.min(self.quorum_heard_at(leader) + self.config.election_timeout);
                 }
                 at = leader.transfer.map_or(at, |transfer| at.min(transfer.until));
-                at = at.min(leader.held_until);
+                at = at.min(leader.throttling.held_until);
                 at = leader.notify_commit_at.map_or(at, |news| at.min(news));
                 self.stall_deadline().map_or(at, |stalled| at.min(stalled))
             }
             role => {
-                let mut at = self.election_at;
+                let mut at = self.election.deadline();
                 if let RoleState::PreCandidate(votes) | RoleState::Candidate(votes) = role {
                     at = at.min(votes.again_at);
                 }
@@ -325,12 +254,12 @@ impl Raft {
         }
         self.apply(&mut output.apply);
         if output.restore.is_some() || !self.restoring.is_empty() {
-            output.restore = if self.halted { None } else { self.hand_out_restore() };
+            output.restore = if self.integrity.is_halted { None } else { self.hand_out_restore() };
         }
         if self.log.may_free(self.needed_after, self.config.max_cached_bytes) {
             self.free_memory();
         }
-        if self.halted {
+        if self.integrity.is_halted {
             self.out.messages.clear();
         }
         self.out.hand_over(output);
@@ -346,8 +275,8 @@ impl Raft {
         let (durable, most) = (self.durability.durable(), self.config.max_cached_bytes);
         let first = self.log.cached_from();
         // Entries leave little by little; all at once before a sleep, because no output follows for a while.
-        self.log.drop_old(self.quiesced);
-        self.log.drop_spare(self.needed_after, self.config.spare_bytes(), most, self.quiesced);
+        self.log.drop_old(self.sleep.is_asleep());
+        self.log.drop_spare(self.needed_after, self.config.spare_bytes(), most, self.sleep.is_asleep());
         self.log.evict(durable, most, self.config.max_unapplied_bytes);
         if let RoleState::Leader(leader) = &self.role {
             // What a follower lacks is estimated from the entries in memory, so its throttle may end now.
@@ -374,14 +303,14 @@ impl Raft {
             // Vote requests of an election that is over are dropped; the log that they describe may have changed, too.
             !request || current
         }));
-        if voted && self.election_open {
+        if voted && self.election.is_open() {
             // The message leaves only now: a slow disk must not use up the time that the others have to answer.
             self.reset_election_timer();
         }
     }
 
     fn receive(&mut self, message: &mut Envelope) {
-        if self.halted {
+        if self.integrity.is_halted {
             return;
         }
         self.has_output = true;
@@ -460,57 +389,58 @@ impl Raft {
         self.out.events.push(Event::Rejected { from, reason });
     }
 
-    /// Enters a newer term as a follower, or gives up candidacy or leadership within the present one. The vote is cleared only
-    /// with a newer term.
+    /// Enters a newer term as a follower, or gives up leadership within the present one. The vote is cleared only with
+    /// a newer term.
     fn become_follower(&mut self, term: Term, reason: StepDownReason) {
-        // A newer term alone is no reason to wait longer: else candidates that cannot win would keep the one that can from standing
-        // (paper, section 5.2: the timer starts anew on hearing the leader and on giving a vote). A leader has no timer running.
-        if matches!(self.role, RoleState::Leader(_)) {
+        let former_leader = self.leader();
+        if let RoleState::Leader(leader) = std::mem::replace(&mut self.role, RoleState::Follower(None)) {
+            // Only a leader has no timer running. Other roles keep their deadline: otherwise candidates that cannot win
+            // would keep the one that can from campaigning (paper, section 5.2).
             self.reset_election_timer();
+            self.lose_reads(leader);
+            self.out.events.push(Event::SteppedDown { term: self.hard_state.current_term, reason });
         }
-        self.leave_role(reason);
         if term > self.hard_state.current_term {
             self.hard_state = HardState { current_term: term, voted_for: None };
             self.durability.hard_state_changed();
         }
-        self.forget_leader();
-    }
-
-    /// Ends the present role. A leader's unanswered reads are lost.
-    fn leave_role(&mut self, reason: StepDownReason) {
-        let role = std::mem::replace(&mut self.role, RoleState::Follower);
-        if let RoleState::Leader(leader) = role {
-            let readers = leader.reads.waiting.iter().map(|read| read.reader).chain(leader.reads.arrived);
-            // Followers notice by themselves, and ask the next leader.
-            self.out.reads.extend(readers.filter_map(|reader| match reader {
-                ReadOrigin::Own(id) => Some(ReadOutcome::Lost { id }),
-                ReadOrigin::Follower(..) => None,
-            }));
-            self.out.events.push(Event::SteppedDown { term: self.hard_state.current_term, reason });
+        if let Some(leader) = former_leader {
+            self.leadership_ended(leader);
         }
     }
 
-    /// No leader is known (any more); nothing is known about how the log compares to the next one's, except that
-    /// committed entries will be in it (Leader Completeness).
+    /// Gives up the unanswered reads of a leader that steps down.
+    fn lose_reads(&mut self, leader: Leader) {
+        let readers = leader.reads.waiting.iter().map(|read| read.reader).chain(leader.reads.arrived);
+        // Followers notice by themselves, and ask the next leader.
+        self.out.reads.extend(readers.filter_map(|reader| match reader {
+            ReadOrigin::Own(id) => Some(ReadOutcome::Lost { id }),
+            ReadOrigin::Follower(..) => None,
+        }));
+    }
+
+    /// As a follower: stops following the leader, if one is known.
     fn forget_leader(&mut self) {
-        /// A leadership that lasted for this many [`trial`](Raft::trial) periods clears the failed attempts to hand
-        /// over to that server. So one that fails every few seconds is not tried anew each time.
+        if let RoleState::Follower(following) = &mut self.role
+            && let Some(following) = following.take()
+        {
+            self.leadership_ended(following.leader);
+        }
+    }
+
+    /// Tells the state that outlives roles that `leader`, which may be this server, no longer counts as the leader.
+    fn leadership_ended(&mut self, leader: NodeId) {
+        /// A leadership that lasted for this many [`trial`](Raft::trial) periods clears the failed attempts to transfer
+        /// leadership to that server. So one that fails every few seconds is not tried anew each time.
         const PROVED_AFTER: u32 = 10;
         if self.end_sleep(WakeReason::Message) {
             self.reset_election_timer();
         }
         // Another server may be winning an election after all.
-        self.election_at = self.drawn_election_at.take().unwrap_or(self.election_at);
-        self.verified = self.log.commit;
-        self.heartbeat_commit = LogIndex::ZERO;
-        self.told_match = LogIndex::ZERO;
-        self.owed_ack = None;
-        self.forget_requests();
-        self.restoring.forget_leader();
-        if let Some(leader) = self.leader.take() {
-            self.yielded.has_led(leader, self.leader_heard_at, self.trial().saturating_mul(PROVED_AFTER));
-            self.out.events.push(Event::LeaderChanged { term: self.hard_state.current_term, leader: None });
-        }
+        self.election.put_back();
+        self.forwarded.ask_anew();
+        self.yielded.has_led(leader, self.election.leader_heard_at(), self.trial().saturating_mul(PROVED_AFTER));
+        self.out.events.push(Event::LeaderChanged { term: self.hard_state.current_term, leader: None });
     }
 
     /// Whether the quorum only seems lost because this leader itself has paused. Then it need not step down yet.
@@ -541,7 +471,7 @@ impl Raft {
 
     fn check_timers(&mut self) {
         if let RoleState::Leader(leader) = &self.role {
-            let counts = self.config.check_quorum && !self.quiesced;
+            let counts = self.config.check_quorum && !self.sleep.is_asleep();
             let (now, timeout) = (self.now, self.config.election_timeout);
             // Cheap check first: if all were heard, so was a majority.
             let silent = |progress: &Progress| now >= progress.contact.last + timeout;
@@ -554,15 +484,14 @@ impl Raft {
             if self.transferring_to().is_some() {
                 self.check_transfer();
             }
-        } else if !self.quiesced && !self.halted && self.now >= self.election_at {
-            if self.election_open && !self.durability.hard_state_durable() {
+        } else if !self.sleep.is_asleep() && !self.integrity.is_halted && self.now >= self.election.deadline() {
+            if self.election.is_open() && !self.durability.hard_state_durable() {
                 // Its vote or vote request still waits for the disk; one of a newer term would have to wait as well.
                 return self.reset_election_timer();
             }
-            self.failed_elections =
-                self.failed_elections.saturating_add(u32::from(std::mem::take(&mut self.election_open)));
+            self.election.expired();
             self.campaign();
-        } else if !matches!(self.role, RoleState::Follower) {
+        } else if !matches!(self.role, RoleState::Follower(_)) {
             self.repeat_vote_requests();
         }
     }
@@ -607,8 +536,7 @@ impl Raft {
 
     /// Asks for entries that are only on the disk.
     fn fetch(&mut self, first: LogIndex, last: LogIndex, max_bytes: usize) -> FetchId {
-        let id = FetchId(self.next_fetch);
-        self.next_fetch += 1;
+        let id = self.serials.next_fetch();
         self.out.fetches.push(Fetch { id, first, last, max_bytes });
         id
     }
@@ -622,12 +550,6 @@ impl Raft {
             }
             None => segment.iter().all(|entry| self.log.contains(entry.id())),
         })
-    }
-
-    fn next_read_id(&mut self) -> ReadId {
-        let id = ReadId(self.next_read);
-        self.next_read += 1;
-        id
     }
 
     /// Sends a message at once. Whatever it promises about the disk must be durable already.

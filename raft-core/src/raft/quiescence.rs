@@ -7,14 +7,14 @@
 //! transport, which reports links that are lost ([`Input::LinkReset`](crate::Input::LinkReset)):
 //!
 //! - A follower only obeys a [`Quiesce`] that was sent after it last started, woke up, or heard of a lost link: each of
-//!   these changes its [`vigil`](crate::HeartbeatReply::vigil), which the message must name. So if the leader dies
+//!   these changes its [wake epoch](crate::state::Sleep), which the message must name. So if the leader dies
 //!   later, the transport will still report that.
 //! - A follower that is awake and hears no leader sends pre-vote requests. Sleeping servers refuse the first one, and
 //!   wake up. If the leader lives, its heartbeat comes long before the next request; otherwise they grant that one.
 //! - A follower that wakes up, or cannot obey a [`Quiesce`], wakes the leader at once. Otherwise a majority could be
 //!   awake and miss the leader, and would grant a pre-vote before its heartbeat comes.
 //!
-//! The idea is that of `CockroachDB`. The vigil numbers, and the refusal of the first pre-vote, are for links that lose
+//! The idea is that of `CockroachDB`. The wake epochs, and the refusal of the first pre-vote, are for links that lose
 //! and delay messages.
 
 use crate::raft::Raft;
@@ -29,8 +29,8 @@ impl Raft {
         let Some(after) = self.config.quiesce_after else { return false };
         let now = self.now;
         let RoleState::Leader(leader) = &self.role else { return false };
-        if self.quiesced || now < leader.heartbeat_at {
-            return self.quiesced;
+        if self.sleep.is_asleep() || now < leader.heartbeat_at {
+            return self.sleep.is_asleep();
         }
         let settled = self.is_settled();
         let RoleState::Leader(leader) = &mut self.role else { return false };
@@ -76,7 +76,7 @@ impl Raft {
 
     /// Handles [`Quiesce`]: this follower sleeps, too, if it has the same log as the leader.
     pub(super) fn on_quiesce(&mut self, from: NodeId, quiesce: Quiesce) {
-        if self.quiesced && self.leader == Some(from) {
+        if self.sleep.is_asleep() && self.leader() == Some(from) {
             // A repeated or older copy: anything else from this leader would have woken this server.
             return;
         }
@@ -86,10 +86,9 @@ impl Raft {
         {
             return;
         }
-        if quiesce.vigil == self.vigil && self.may_sleep(quiesce.last) {
+        if quiesce.vigil == self.sleep.wake_epoch() && self.may_sleep(quiesce.last) {
             // The last commit may not have been announced to this follower yet.
             self.log.commit_to(quiesce.last.index);
-            self.verified = self.verified.max(self.log.commit);
             self.begin_sleep();
         } else {
             self.wake_leader();
@@ -105,15 +104,14 @@ impl Raft {
     }
 
     fn begin_sleep(&mut self) {
-        self.quiesced = true;
+        self.sleep.begin();
         self.out.events.push(Event::Quiesced { term: self.hard_state.current_term });
     }
 
     /// Wakes this server up. Returns whether it slept.
     pub(super) fn end_sleep(&mut self, reason: WakeReason) -> bool {
-        let slept = std::mem::take(&mut self.quiesced);
+        let slept = self.sleep.end();
         if slept {
-            self.vigil = self.vigil.wrapping_add(1);
             self.out.events.push(Event::Woken { term: self.hard_state.current_term, reason });
         }
         slept
@@ -135,14 +133,14 @@ impl Raft {
             leader.heartbeat_at = now;
             leader.progress.values_mut().for_each(|progress| progress.presumed_present(now));
         } else {
-            self.leader_heard_at = now;
+            self.election.heard_leader(now);
             self.reset_election_timer();
         }
     }
 
     /// As [`wake`](Self::wake), for activity of which the leader may know nothing.
     pub(super) fn wake_with_leader(&mut self, reason: WakeReason) {
-        if self.quiesced {
+        if self.sleep.is_asleep() {
             self.wake_leader();
         }
         self.wake(reason);
@@ -150,7 +148,7 @@ impl Raft {
 
     /// As a follower that is awake: has the leader send heartbeats again, by a pre-vote that only it gets, and refuses.
     fn wake_leader(&mut self) {
-        if let Some(leader) = self.leader.filter(|leader| *leader != self.config.id) {
+        if let Some(leader) = self.role.following().map(|following| following.leader) {
             self.send(leader, Message::PreVote(VoteRequest { last_log: self.log.last_id(), transfer: false }));
         }
     }
@@ -162,7 +160,7 @@ impl Raft {
     pub fn wake_others(&mut self, now: Instant) {
         self.now = self.now.max(now);
         self.has_output = true;
-        if self.quiesced && self.is_leader() {
+        if self.sleep.is_asleep() && self.is_leader() {
             self.wake(WakeReason::Request);
         }
     }
@@ -175,25 +173,25 @@ impl Raft {
             self.wake(WakeReason::LinkReset);
             self.check_transfer();
             self.doubt_majority();
-        } else if self.quiesced && self.leader == Some(peer) {
+        } else if self.sleep.is_asleep() && self.leader() == Some(peer) {
             self.wake(WakeReason::LinkReset);
-        } else if !self.quiesced && self.config.quiesce_after.is_some() {
+        } else if !self.sleep.is_asleep() && self.config.quiesce_after.is_some() {
             // The leader may have died by now: any `Quiesce` that it sent before is void.
-            self.vigil = self.vigil.wrapping_add(1);
+            self.sleep.next_wake_epoch();
         }
     }
 
     /// Panics when an invariant is broken.
     pub(super) fn check_quiescence(&self) {
-        if !self.quiesced {
+        if !self.sleep.is_asleep() {
             return;
         }
         let last = self.log.last_index();
         assert_eq!(self.log.commit, last, "sleeps over what is not committed: {self:?}");
         assert_eq!(self.durability.durable(), last, "sleeps over what is not durable: {self:?}");
-        assert!(self.leader.is_some() && self.forwarded.is_empty(), "sleeps, and somebody waits: {self:?}");
+        assert!(self.leader().is_some() && self.forwarded.is_empty(), "sleeps, and somebody waits: {self:?}");
         match &self.role {
-            RoleState::Follower => {}
+            RoleState::Follower(_) => {}
             RoleState::Leader(leader) => {
                 let reads = leader.reads.arrived.is_empty() && leader.reads.waiting.is_empty();
                 assert!(reads && leader.transfer.is_none(), "sleeps, and somebody waits: {self:?}");
@@ -201,7 +199,7 @@ impl Raft {
                 let behind = leader.progress.values().any(|progress| progress.match_index != last);
                 assert!(!behind, "sleeps, and a follower lacks something: {self:?}");
             }
-            RoleState::PreCandidate(_) | RoleState::Candidate(_) => panic!("stands, and sleeps: {self:?}"),
+            RoleState::PreCandidate(_) | RoleState::Candidate(_) => panic!("campaigns, and sleeps: {self:?}"),
         }
     }
 }

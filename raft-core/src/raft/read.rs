@@ -61,10 +61,10 @@ impl Raft {
         self.now = self.now.max(now);
         self.has_output = true;
         self.wake(WakeReason::Request);
-        let id = self.next_read_id();
+        let id = self.serials.next_read();
         match &mut self.role {
             RoleState::Leader(leader) => leader.reads.arrived.push(ReadOrigin::Own(id)),
-            _ if self.leader.is_some() => self.forward_read(id),
+            RoleState::Follower(Some(_)) => self.forward_read(id),
             _ => return Err(ReadError::NotLeader { hint: None }),
         }
         Ok(id)
@@ -308,7 +308,7 @@ impl Raft {
         while let Some(asked) = waiting.pop_front_if(|asked| self.now.since(asked.since) >= patience) {
             self.out.reads.push(ReadOutcome::Lost { id: asked.read });
         }
-        let Some(leader) = self.leader.filter(|leader| *leader != self.config.id) else { return };
+        let Some(leader) = self.role.following().map(|following| following.leader) else { return };
         let Some(newest) = waiting.back() else { return };
         if newest.request.is_some() && self.now.since(*asked_at) < self.config.heartbeat_interval {
             return;
@@ -325,13 +325,7 @@ impl Raft {
         let oldest = self.forwarded.waiting.front()?;
         let given_up = oldest.since + self.config.election_timeout.saturating_mul(2);
         let again = self.forwarded.asked_at + self.config.heartbeat_interval;
-        Some(if self.leader.is_some() { given_up.min(again) } else { given_up })
-    }
-
-    /// There is no leader any more, or another one, which knows of no earlier request: all waiting reads must be
-    /// requested anew.
-    pub(super) fn forget_requests(&mut self) {
-        self.forwarded.ask_anew();
+        Some(if self.leader().is_some() { given_up.min(again) } else { given_up })
     }
 
     /// Gives up all waiting reads.
@@ -377,9 +371,9 @@ impl Raft {
         if !(forwarded.first..forwarded.next).contains(&reply.id) {
             return;
         }
-        if self.leader == Some(from) {
+        if let Some(following) = self.role.following_mut().filter(|following| following.leader == from) {
             // The read index is committed, which no append or heartbeat may have said yet.
-            self.forwarded.committed = self.forwarded.committed.max(reply.index);
+            following.read_commit = following.read_commit.max(reply.index);
             self.follow_commit(from, reply.index);
         }
         let forwarded = &mut self.forwarded;

@@ -26,7 +26,7 @@ impl Raft {
         self.has_output = true;
         self.wake_with_leader(WakeReason::Request);
         let RoleState::Leader(leader) = &self.role else {
-            return Err(ChangeError::NotLeader { hint: self.leader });
+            return Err(ChangeError::NotLeader { hint: self.leader() });
         };
         let term = self.hard_state.current_term;
         // Whether a change of an earlier term is committed is known once an entry of this term is. (Ongaro, 2015: the bug in the single-server algorithm.)
@@ -166,8 +166,7 @@ impl Raft {
                     progress.contact.last = self.now;
                 }
             } else {
-                let epoch = self.next_epoch;
-                self.next_epoch += 1;
+                let epoch = self.serials.next_epoch();
                 let (last, patience) = (self.log.last_index(), self.config.heartbeat_interval);
                 leader.progress.insert(peer, Progress::new(epoch, last, self.now, patience));
             }
@@ -212,8 +211,7 @@ impl Raft {
         let (now, last, patience) = (self.now, self.log.last_index(), self.config.heartbeat_interval);
         let RoleState::Leader(leader) = &mut self.role else { return };
         if settled && removed && in_reach && !leader.progress.contains(asker) {
-            let mut progress = Progress::new(self.next_epoch, last, now, patience);
-            self.next_epoch += 1;
+            let mut progress = Progress::new(self.serials.next_epoch(), last, now, patience);
             progress.leaves_at = Some(now + self.config.election_timeout);
             leader.progress.insert(asker, progress);
         }
@@ -270,17 +268,15 @@ impl Raft {
     /// Reports the removal of this server, once the membership without it is committed.
     pub(super) fn notice_removal(&mut self) {
         let index = self.memberships.index();
-        if index > self.settled && index <= self.log.commit {
+        if index > self.belonging.checked && index <= self.log.commit {
             let belongs = self.memberships.current().has_member(self.config.id, self.config.identity);
             if !belongs && (self.is_leader() || self.must_stay_eligible()) {
                 // A removed leader is needed until it has handed over.
                 return;
             }
-            self.settled = index;
-            if self.belongs && !belongs {
+            if self.belonging.advance(index, belongs) {
                 self.out.events.push(Event::Removed { index });
             }
-            self.belongs = belongs;
         }
     }
 
@@ -289,9 +285,9 @@ impl Raft {
     /// For a server that was added without its identity, and so has 0 in the membership. The caller must know that this
     /// server is meant, and not one that had its id before: by a membership of long ago it might elect itself.
     pub fn set_identity(&mut self, identity: u64) {
-        if matches!(self.role, RoleState::Follower) && self.config.identity != identity {
+        if matches!(self.role, RoleState::Follower(_)) && self.config.identity != identity {
             self.config.identity = identity;
-            self.belongs = self.memberships.at(self.log.commit).has_member(self.config.id, identity);
+            self.belonging.is_member = self.memberships.at(self.log.commit).has_member(self.config.id, identity);
         }
     }
 
@@ -335,10 +331,6 @@ impl Raft {
     pub(super) fn progress_of_all(&mut self) -> Followers {
         let (last, now, patience) = (self.log.last_index(), self.now, self.config.heartbeat_interval);
         let peers = self.memberships.current().members().into_iter().filter(|peer| *peer != self.config.id);
-        let first_epoch = self.next_epoch;
-        let progress: Followers =
-            peers.zip(first_epoch..).map(|(peer, epoch)| (peer, Progress::new(epoch, last, now, patience))).collect();
-        self.next_epoch += progress.len() as u64;
-        progress
+        peers.map(|peer| (peer, Progress::new(self.serials.next_epoch(), last, now, patience))).collect()
     }
 }

@@ -10,6 +10,7 @@ use bytes::Bytes;
 
 use crate::log::Memberships;
 use crate::raft::Raft;
+use crate::state::Belonging;
 use crate::types::{
     Config, ConfigError, EntryKind, HardState, Instant, LogIndex, Membership, Recovered, Segment, SnapshotMeta, Term,
     Write,
@@ -27,10 +28,9 @@ impl Raft {
         }
         self.durability.restarts_after(start.clone(), self.log.start().index);
         self.memberships = Memberships::new(last.index, start.membership, Vec::new());
-        self.settled = last.index;
-        self.belongs = self.memberships.current().has_member(self.config.id, self.config.identity);
+        let is_member = self.memberships.current().has_member(self.config.id, self.config.identity);
+        self.belonging = Belonging { checked: last.index, is_member };
         self.log.restart(last);
-        self.verified = last.index;
     }
 
     /// Returns the write that makes a stopped server the only voter from its next start on.

@@ -18,12 +18,12 @@ impl Raft {
     /// is the greatest of their last entries.
     #[must_use]
     pub fn having_deleted(mut self, last: LogId) -> Raft {
-        self.former_last = last;
+        self.integrity.deleted_last = last;
         self
     }
 
     /// Whether the log is less up-to-date than one that this server has [deleted](Self::having_deleted).
     pub(super) fn is_returning(&self) -> bool {
-        self.log.last_id() < self.former_last
+        self.log.last_id() < self.integrity.deleted_last
     }
 }

@@ -91,10 +91,9 @@ impl Raft {
             return;
         }
         if self.is_held(last) {
-            self.owed_ack = Some(epoch);
-            return;
+            return self.accept(epoch, last.index);
         }
-        self.restoring.epoch = Some(epoch);
+        self.owe_after_restore(epoch);
         if self.restoring.newest().is_none_or(|newest| newest.index < last.index) {
             self.restoring.next = Some(Restore { id, meta });
         }
@@ -107,7 +106,6 @@ impl Raft {
         let held = last.index <= self.log.commit || (last.index <= self.commit_limit() && self.log.contains(last));
         if held {
             self.log.commit_to(last.index);
-            self.verified = self.verified.max(self.log.commit);
         }
         held
     }
@@ -118,8 +116,10 @@ impl Raft {
             && self.is_held(last)
         {
             self.restoring.next = None;
-            if self.restoring.handed_out.is_none() {
-                self.owed_ack = self.owed_ack.or(self.restoring.epoch.take());
+            if self.restoring.handed_out.is_none()
+                && let Some(following) = self.role.following_mut()
+            {
+                following.snapshot_done(false);
             }
         }
     }
@@ -131,7 +131,7 @@ impl Raft {
         }
         self.restoring.handed_out = Some(self.restoring.next.take()?);
         // The snapshot covers the entries that are being read for the state machine.
-        self.apply_fetch = None;
+        self.applying.fetch = None;
         self.restoring.handed_out.clone()
     }
 
@@ -162,14 +162,13 @@ impl Raft {
             if changed {
                 self.tell_membership();
             }
-            self.verified = last.index;
-            self.told_match = self.told_match.min(last.index);
+            if let Some(following) = self.role.following_mut() {
+                following.log_replaced(last.index);
+            }
         }
-        self.forget_applying();
-        self.verified = self.verified.max(self.log.commit);
-        self.owed_ack = self.owed_ack.or(self.restoring.epoch);
-        if self.restoring.next.is_none() {
-            self.restoring.epoch = None;
+        self.applying.clear();
+        if let Some(following) = self.role.following_mut() {
+            following.snapshot_done(self.restoring.next.is_some());
         }
         self.out.events.push(Event::Restored { last, kept });
     }
@@ -194,9 +193,11 @@ impl Raft {
         self.restoring.newest().is_some_and(|last| last.index <= prev)
     }
 
-    /// Owes the leader an acknowledgement once the snapshot is taken over, because an append was dropped.
+    /// Owes the leader an acknowledgement once the snapshot is restored.
     pub(super) fn owe_after_restore(&mut self, epoch: u64) {
-        self.restoring.epoch = Some(epoch);
+        if let Some(following) = self.role.following_mut() {
+            following.defer_ack(epoch);
+        }
     }
 
     /// Whether the log lacks committed entries that a received snapshot covers. Then this server cannot win an

@@ -12,7 +12,7 @@ impl Raft {
     /// What this server knows of itself and, when it leads, of its followers.
     pub fn status(&self) -> Status {
         let followers = match &self.role {
-            RoleState::Follower | RoleState::PreCandidate(_) | RoleState::Candidate(_) => Vec::new(),
+            RoleState::Follower(_) | RoleState::PreCandidate(_) | RoleState::Candidate(_) => Vec::new(),
             RoleState::Leader(leader) => {
                 let followers = leader.progress.iter().map(|(id, progress)| {
                     let (inflight_appends, inflight_bytes) =
@@ -48,14 +48,14 @@ impl Raft {
             role: self.role(),
             current_term: self.hard_state.current_term,
             voted_for: self.hard_state.voted_for,
-            leader: self.leader,
+            leader: self.leader(),
             votes: match &self.role {
                 RoleState::PreCandidate(votes) | RoleState::Candidate(votes) => votes.answers.clone(),
-                RoleState::Follower | RoleState::Leader(_) => BTreeMap::new(),
+                RoleState::Follower(_) | RoleState::Leader(_) => BTreeMap::new(),
             },
             transferring_to: self.transferring_to(),
             election_timeout: self.config.election_timeout,
-            quiesced: self.quiesced,
+            quiesced: self.sleep.is_asleep(),
             has_lease: self.has_lease(),
             log_start: self.log.start(),
             last_log: self.log.last_id(),
@@ -114,7 +114,7 @@ impl Raft {
     /// This server's role.
     pub fn role(&self) -> Role {
         match self.role {
-            RoleState::Follower => Role::Follower,
+            RoleState::Follower(_) => Role::Follower,
             RoleState::PreCandidate(_) => Role::PreCandidate,
             RoleState::Candidate(_) => Role::Candidate,
             RoleState::Leader(_) => Role::Leader,
@@ -133,7 +133,7 @@ impl Raft {
 
     /// The leader of the current term, if it is known.
     pub fn leader(&self) -> Option<NodeId> {
-        self.leader
+        if self.is_leader() { Some(self.config.id) } else { self.role.following().map(|following| following.leader) }
     }
 
     /// The current term.
@@ -166,14 +166,14 @@ impl Raft {
     ///
     /// A hint: under load that is so for moments at any follower, and one that hears no leader may lack much and not know.
     pub fn is_catching_up(&self) -> bool {
-        self.leader_commit > self.log.last_index()
+        self.replay.leader_commit > self.log.last_index()
     }
 
     /// Whether this server has committed what the leader of its term had committed when that last sent entries, an entry
     /// of this term included. Then its log does not end in a membership from before the leader began to send to it.
     pub fn has_caught_up(&self) -> bool {
-        let is_current = self.log.term_at(self.leader_commit) == Some(self.hard_state.current_term);
-        is_current && self.leader_commit > LogIndex::ZERO && self.leader_commit <= self.log.commit
+        let is_current = self.log.term_at(self.replay.leader_commit) == Some(self.hard_state.current_term);
+        is_current && self.replay.leader_commit > LogIndex::ZERO && self.replay.leader_commit <= self.log.commit
     }
 
     /// The index after which some member still needs the log. A server that may lead next should keep those entries,
@@ -223,9 +223,11 @@ impl Raft {
             assert!(!incomplete || !self.is_leader(), "leads without what is committed: {self:?}");
         }
         self.check_quiescence();
+        let is_sound = !self.lost_entries() && !self.integrity.is_halted;
+        assert!(is_sound || self.role() == Role::Follower, "campaigns or leads with a faulty log: {self:?}");
+        assert!(!self.integrity.is_halted || self.leader().is_none(), "follows although it has halted: {self:?}");
         assert!(self.log.last_id().term <= self.hard_state.current_term, "an entry is newer than the term: {self:?}");
         if let RoleState::Leader(leader) = &self.role {
-            assert_eq!(self.leader, Some(self.config.id));
             let membership = self.memberships.current();
             assert!(
                 !membership.contains(self.config.id) || membership.identity(self.config.id) == self.config.identity
@@ -236,8 +238,8 @@ impl Raft {
                 assert!(progress.match_index <= self.log.last_index(), "matches what is not there: {self:?}");
             }
         } else {
-            assert!(self.verified <= self.log.last_index(), "verified what is not there: {self:?}");
-            assert!(self.leader != Some(self.config.id), "follows itself: {self:?}");
+            assert!(self.verified() <= self.log.last_index(), "verified what is not there: {self:?}");
+            assert!(self.leader() != Some(self.config.id), "follows itself: {self:?}");
         }
     }
 }

@@ -33,7 +33,7 @@ impl Raft {
         self.has_output = true;
         self.wake_with_leader(WakeReason::Request);
         let RoleState::Leader(leader) = &self.role else {
-            return Err(TransferError::NotLeader { hint: self.leader });
+            return Err(TransferError::NotLeader { hint: self.leader() });
         };
         if let Some(transfer) = leader.transfer {
             let same = to.is_none_or(|to| to == transfer.to);
@@ -268,10 +268,10 @@ impl Raft {
     pub fn set_priority(&mut self, now: Instant, priority: u8) {
         self.now = self.now.max(now);
         if std::mem::replace(&mut self.config.priority, priority) != priority {
-            // The leader must learn of it. It may be asleep, or about to send this server to sleep: the new `vigil`
+            // The leader must learn of it. It may be asleep, or about to send this server to sleep: the new wake epoch
             // prevents that.
             self.has_output = true;
-            self.vigil = self.vigil.wrapping_add(1);
+            self.sleep.next_wake_epoch();
             self.wake_with_leader(WakeReason::Request);
         }
     }

@@ -3,12 +3,13 @@
 use std::collections::VecDeque;
 
 use crate::state::ReadOrigin;
-use crate::types::{Instant, LogIndex, ReadId};
+use crate::types::{Instant, ReadId};
 
 /// Reads at a follower that wait for the leader to confirm them.
 ///
 /// A [`ReadIndex`](crate::ReadIndex) request covers all reads that wait when it is sent. So an answer to it, however late, confirms all
-/// reads that had arrived before the request was sent, and no others.
+/// reads that had arrived before the request was sent, and no others. The reads outlive the role: the next leader
+/// confirms them, even if that is this server.
 ///
 /// Invariants: `waiting` ascends in `request`, and reads that no request covers yet come last.
 #[derive(Clone, Debug)]
@@ -22,8 +23,6 @@ pub(crate) struct Forwarded {
     pub(crate) waiting: VecDeque<ForwardedRead>,
     /// When the last request left.
     pub(crate) asked_at: Instant,
-    /// The highest read index that the present leader has named. Its answer may overtake the entries up to there.
-    pub(crate) committed: LogIndex,
 }
 
 /// A read, and the first request that covers it.
@@ -38,12 +37,7 @@ pub(crate) struct ForwardedRead {
 impl Forwarded {
     /// No reads yet. Requests are numbered from `first` on.
     pub(crate) fn new(first: u64) -> Self {
-        Forwarded { first, next: first, waiting: VecDeque::new(), asked_at: Instant(0), committed: LogIndex::ZERO }
-    }
-
-    /// Up to where the present leader's log is committed, as far as its answers tell.
-    pub(crate) fn committed(&self) -> LogIndex {
-        self.committed
+        Forwarded { first, next: first, waiting: VecDeque::new(), asked_at: Instant(0) }
     }
 
     /// Whether no read is waiting.
@@ -60,7 +54,6 @@ impl Forwarded {
     /// knows of none of the earlier requests.
     pub(crate) fn ask_anew(&mut self) {
         self.waiting.iter_mut().for_each(|asked| asked.request = None);
-        self.committed = LogIndex::ZERO;
     }
 
     /// For exploration: sets all times to `now`. They only decide when to ask again and when to give up: see
@@ -68,7 +61,7 @@ impl Forwarded {
     #[cfg(feature = "sim")]
     pub(crate) fn forget_time(&mut self, now: Instant) {
         // Names every field, so that a new one has to be thought of here.
-        let Forwarded { first: _, next: _, waiting, asked_at, committed: _ } = self;
+        let Forwarded { first: _, next: _, waiting, asked_at } = self;
         for asked in waiting {
             let ForwardedRead { read: _, since, request: _ } = asked;
             *since = now;

@@ -410,10 +410,6 @@ impl Progress {
 pub(crate) struct Followers(Vec<(NodeId, Progress)>);
 
 impl Followers {
-    pub(crate) fn len(&self) -> usize {
-        self.0.len()
-    }
-
     fn find(&self, id: NodeId) -> Option<usize> {
         self.0.iter().position(|(other, _)| *other == id)
     }

@@ -3,18 +3,36 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use crate::flow::CommitRate;
-use crate::state::{Followers, LeadershipTransfer};
+use crate::state::{Followers, Following, LeadershipTransfer};
 use crate::types::{Instant, LogIndex, NodeId, ReadId};
 
 /// The role of a server (paper, Figure 4), with the state that only this role has.
+///
+/// ```text
+/// Follower --timeout--> PreCandidate --majority--> Candidate --majority--> Leader
+/// ```
+///
+/// Without pre-votes, and in a leadership transfer, a follower becomes a candidate at once. A newer term makes every
+/// role a follower that knows no leader.
 #[derive(Clone, Debug)]
 #[cfg_attr(feature = "sim", derive(Hash))]
 #[expect(clippy::large_enum_variant, reason = "a server has one, and a leader looks at its state with every input")]
 pub(crate) enum RoleState {
-    Follower,
+    /// `None` until the leader of the current term is heard, and after it has timed out.
+    Follower(Option<Following>),
     PreCandidate(Votes),
     Candidate(Votes),
     Leader(Leader),
+}
+
+impl RoleState {
+    pub(crate) fn following(&self) -> Option<&Following> {
+        if let RoleState::Follower(following) = self { following.as_ref() } else { None }
+    }
+
+    pub(crate) fn following_mut(&mut self) -> Option<&mut Following> {
+        if let RoleState::Follower(following) = self { following.as_mut() } else { None }
+    }
 }
 
 /// The answers in an election or pre-vote that is in progress.
@@ -25,11 +43,14 @@ pub(crate) struct Votes {
     pub(crate) answers: BTreeMap<NodeId, bool>,
     /// When to repeat the request to the voters that have not granted it.
     pub(crate) again_at: Instant,
-    /// The leader has told this server to stand.
+    /// The leader has told this server to campaign.
     pub(crate) is_transfer: bool,
 }
 
-/// The state of a leader.
+/// The state of a leader. `progress` is the paper's; the other fields serve the extensions.
+///
+/// Invariants: `progress` has every other member, and removed servers until they have had time to learn of their
+/// removal; `lease_void` is never cleared.
 #[derive(Clone, Debug)]
 #[cfg_attr(feature = "sim", derive(Hash))]
 pub(crate) struct Leader {
@@ -37,13 +58,10 @@ pub(crate) struct Leader {
     /// When the next heartbeat round to all followers is due.
     pub(crate) heartbeat_at: Instant,
     pub(crate) reads: Reads,
-    /// As far as known, a reachable majority has every committed entry, and commits go on. Then followers that lag far
-    /// behind can be throttled (`catch_up.rs`).
-    pub(crate) others_suffice: bool,
-    /// When the first throttled follower gets more entries; [`Instant::NEVER`] if none is throttled.
-    pub(crate) held_until: Instant,
-    /// No follower is throttled; see [`Raft::suspend_throttle`](crate::Raft::suspend_throttle).
-    pub(crate) throttle_suspended: bool,
+    pub(crate) throttling: Throttling,
+    /// The [`needed_after`](crate::Raft::needed_after) that the previous leader reported. Used for followers that have
+    /// acknowledged nothing in this term.
+    pub(crate) inherited_need: LogIndex,
     /// The leadership transfer in progress.
     pub(crate) transfer: Option<LeadershipTransfer>,
     /// `TimeoutNow` was sent in this term, whatever came of it. Then the followers' promises not to vote no longer
@@ -58,14 +76,34 @@ pub(crate) struct Leader {
     /// Earliest time at which this leader may transfer leadership by itself; see
     /// [`Raft::yield_to_better`](crate::Raft::yield_to_better).
     pub(crate) yield_at: Instant,
-    /// Boxed because it is rarely used.
-    pub(crate) commit_rate: Box<CommitRate>,
 }
 
 impl Leader {
     /// When heartbeats to all followers are due next: a new round, or the present one again because reads wait for it.
     pub(crate) fn round_due_at(&self) -> Instant {
         self.heartbeat_at.min(self.reads.all_asked_at)
+    }
+}
+
+/// What the throttles of all followers have in common: see `raft/catch_up.rs`.
+///
+/// A follower has to wait only while `others_suffice` and not `is_suspended`.
+#[derive(Clone, Debug)]
+#[cfg_attr(feature = "sim", derive(Hash))]
+pub(crate) struct Throttling {
+    /// As far as known, a reachable majority has every committed entry, and commits go on.
+    pub(crate) others_suffice: bool,
+    /// See [`Raft::suspend_throttle`](crate::Raft::suspend_throttle).
+    pub(crate) is_suspended: bool,
+    /// When the first throttled follower gets more entries; [`Instant::NEVER`] if none is throttled.
+    pub(crate) held_until: Instant,
+    /// Boxed because it is rarely used.
+    pub(crate) commit_rate: Box<CommitRate>,
+}
+
+impl Throttling {
+    pub(crate) fn new(others_suffice: bool) -> Self {
+        Throttling { others_suffice, is_suspended: false, held_until: Instant::NEVER, commit_rate: Box::default() }
     }
 }
 

@@ -129,8 +129,6 @@ pub(crate) struct Restoring {
     pub(crate) handed_out: Option<Restore>,
     /// The snapshot to be handed out next.
     pub(crate) next: Option<Restore>,
-    /// Epoch of the acknowledgement that the present leader gets once a snapshot is taken over.
-    pub(crate) epoch: Option<u64>,
 }
 
 impl Restoring {
@@ -147,10 +145,5 @@ impl Restoring {
     /// The last entry of the newest snapshot.
     pub(crate) fn newest(&self) -> Option<LogId> {
         self.next.as_ref().or(self.handed_out.as_ref()).map(|restore| restore.meta.last)
-    }
-
-    /// The leader has changed: the former one gets no acknowledgement.
-    pub(crate) fn forget_leader(&mut self) {
-        self.epoch = None;
     }
 }
