@@ -1,4 +1,7 @@
-//! Hands committed entries to the state machine, and tracks which of them it has not applied yet.
+//! The rule of Figure 2 for applying: committed entries go to the state machine in order (`apply`).
+//!
+//! An entry goes only once it is durable here, too. The state machine works while the core goes on, and reports back
+//! (`applied`). Entries that have left the memory are read from disk first (`fetched`).
 
 use crate::raft::Raft;
 use crate::types::{Anomaly, Entries, FetchId, LogIndex};

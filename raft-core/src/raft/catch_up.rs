@@ -15,7 +15,7 @@
 use crate::flow::{Need, PermitState, RateLimit, Sender, Urgency};
 use crate::raft::Raft;
 use crate::state::{Leader, Progress, RoleState};
-use crate::types::{Instant, LogIndex, NodeId};
+use crate::types::{Entries, FetchId, Instant, LogIndex, NodeId};
 
 impl Raft {
     /// Suspends [`Config::catch_up_bytes_per_second`](crate::Config::catch_up_bytes_per_second), or puts it in force
@@ -49,7 +49,7 @@ impl Raft {
 
     /// At least with each heartbeat: notes whether a majority has all that is committed, so that followers which lack
     /// entries can be throttled.
-    pub(super) fn note_majority(&mut self) {
+    fn note_majority(&mut self) {
         let (own, now, commit, timeout) = (self.config.id, self.now, self.log.commit, self.config.election_timeout);
         let RoleState::Leader(leader) = &mut self.role else { return };
         // A majority always has what is committed. But if one of them answers heartbeats while its disk hangs, commits
@@ -72,11 +72,12 @@ impl Raft {
         }
     }
 
-    /// With each heartbeat: takes a sample for the commit rate.
-    pub(super) fn sample_commits(&mut self) {
+    /// With each heartbeat: takes a sample for the commit rate, and notes whether followers can be throttled.
+    pub(super) fn update_throttling(&mut self) {
         if let RoleState::Leader(leader) = &mut self.role {
             leader.throttling.commit_rate.sample(self.now, self.log.committed_bytes(), self.config.heartbeat_gap());
         }
+        self.note_majority();
     }
 
     fn urgency(&self, leader: &Leader, peer: NodeId, progress: &Progress) -> Urgency {
@@ -130,9 +131,36 @@ impl Raft {
         sender.is_some() && self.now < progress.throttled_until(self.config.max_inflight_bytes)
     }
 
+    /// Sends a follower as many of its next entries, up to `last`, as its throttle allows. If they are not in memory,
+    /// reads them from disk, and the follower has no room for other appends until they are there.
+    #[inline]
+    pub(super) fn send_or_fetch(&mut self, peer: NodeId, progress: &mut Progress, last: LogIndex) {
+        let first = progress.next_index;
+        let most_bytes = self.append_limit(peer, progress);
+        match self.log.cached(first, last, most_bytes) {
+            Some(entries) => self.send_append(peer, progress, entries),
+            None => {
+                progress.catch_up.fetch = Some(self.fetch(first, self.end_of_fetch().clamp(first, last), most_bytes));
+            }
+        }
+    }
+
+    pub(super) fn fetched_for_follower(&mut self, id: FetchId, entries: &Entries) {
+        let own = self.is_own(entries);
+        self.with_each_progress(|raft, peer, progress| {
+            if progress.catch_up.fetch != Some(id) {
+                return;
+            }
+            progress.catch_up.fetch = None;
+            if own && entries.first_index() == Some(progress.next_index) {
+                raft.send_append(peer, progress, entries.clone());
+            }
+        });
+    }
+
     /// Most bytes of entries in the next append to this follower.
     #[inline]
-    pub(super) fn append_limit(&self, peer: NodeId, progress: &Progress) -> usize {
+    fn append_limit(&self, peer: NodeId, progress: &Progress) -> usize {
         let allowed = match progress.catch_up.permit {
             PermitState::Granted(bytes) => Some(bytes),
             _ if !progress.catch_up.throttle.is_active() => None,
@@ -141,14 +169,17 @@ impl Raft {
         allowed.unwrap_or(usize::MAX).min(self.config.max_append_bytes)
     }
 
-    /// Tells a follower's own throttle of `bytes` of entries that are about to be sent.
+    /// Tells a follower's own throttle of `bytes` of entries, up to `last`, that are about to be sent.
     #[inline]
-    pub(super) fn charge_throttle(&self, peer: NodeId, progress: &mut Progress, bytes: usize) {
+    pub(super) fn charge_throttle(&self, peer: NodeId, progress: &mut Progress, bytes: usize, last: LogIndex) {
         if progress.catch_up.throttle.is_active()
             && bytes > 0
             && let Some(sender) = self.throttled_sender(peer, progress)
         {
             progress.catch_up.throttle.sent(self.now, bytes, progress.inflight.bytes(), sender);
+        }
+        if last >= self.log.last_index() {
+            progress.lacks_nothing();
         }
     }
 
@@ -189,7 +220,7 @@ impl Raft {
     }
 
     /// Last entry to read for a follower whose next one is not in memory.
-    pub(super) fn end_of_fetch(&self) -> LogIndex {
+    fn end_of_fetch(&self) -> LogIndex {
         let before_cache = self.log.cached_from().map_or(self.log.last_index(), LogIndex::prev);
         // A group's share of the memory may be so small that what is there now is gone when the read ends. The follower
         // would stay behind by that share for ever.

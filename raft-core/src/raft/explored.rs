@@ -78,7 +78,7 @@ impl Raft {
             restoring,
             forwarded,
             sleep,
-            // The two that are left out matter only after a disk has lost entries, which none does in an exploration.
+            // The last two matter only after a disk has lost entries, which none does in an exploration.
             integrity: Integrity { lost, is_halted, deleted_last: _, commit_at_start: _ },
             belonging,
             // Only reported to the outside.

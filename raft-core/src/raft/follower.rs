@@ -1,55 +1,30 @@
-//! The receiver's side of AppendEntries and heartbeats (paper, section 5.3 and Figure 2).
+//! The receiver's rules for AppendEntries of Figure 2, in the paper's order (section 5.3).
+//!
+//! 1. Refuse an append of an older term: `refuse_stale_append`.
+//! 2. Refuse it unless the log has the entry before it, with the same term: `on_append`, `refuse_append`.
+//! 3. At the first entry that conflicts, drop the rest of the log: `merge`.
+//! 4. Append the entries that are not in the log yet: `merge`, `extend`.
+//! 5. Adopt the leader's commit index, as far as the log is known to match: `follow_commit`.
+//!
+//! The reply is separate: `acknowledge` sends it once the entries are durable. Entries that match are never truncated,
+//! so appends may be delayed, repeated and reordered. The state is in [`Following`], and ends with its leader.
 
 use crate::raft::Raft;
 use crate::state::{Following, RoleState};
 use crate::types::{
-    Anomaly, AppendEntries, AppendReject, Entries, EntryRef, Event, Heartbeat, HeartbeatReply, LogIndex, Membership,
-    Message, NO_EPOCH, NodeId, WakeReason,
+    Anomaly, AppendEntries, AppendReject, Entries, EntryRef, Event, LogIndex, Membership, Message, NO_EPOCH, NodeId,
+    WakeReason,
 };
 
 impl Raft {
-    /// Takes `from` for the leader of the current term, follows it, and restarts the election timer. `false` if two
-    /// servers claim to lead the same term.
-    pub(super) fn follow(&mut self, from: NodeId) -> bool {
-        match &self.role {
-            RoleState::Follower(Some(following)) if following.leader == from => self.wake(WakeReason::Message),
-            RoleState::Follower(Some(_)) | RoleState::Leader(_) => {
-                self.reject(from, Anomaly::TwoLeaders);
-                return false;
-            }
-            RoleState::Follower(None) | RoleState::PreCandidate(_) | RoleState::Candidate(_) => {
-                self.role = RoleState::Follower(Some(Following::new(from)));
-                self.election.set_quick_start(false);
-                self.yielded.leads(self.now);
-                self.out.events.push(Event::LeaderChanged { term: self.hard_state.current_term, leader: Some(from) });
-            }
-        }
-        self.election.heard_leader(self.now);
-        self.election.decided();
-        self.reset_election_timer();
-        true
-    }
-
-    /// Up to where the log is known to equal the leader's. Without a leader, that is the commit index.
-    pub(super) fn verified(&self) -> LogIndex {
-        self.role.following().map_or(self.log.commit, |following| following.verified(self.log.commit))
-    }
-
-    /// Whether the memberships in this log may be of long ago: see [`Status::is_replaying`](crate::Status::is_replaying).
-    #[inline]
-    pub(super) fn is_replaying(&self) -> bool {
-        match self.replay.end {
-            Some(end) => self.log.commit < end,
-            None => !self.memberships.has_had_member(self.config.id, self.config.identity),
-        }
-    }
-
-    /// Begins or prolongs a replay, by the commit index in an append. That append may still be refused.
-    #[inline]
-    fn note_replay(&mut self, leader_commit: LogIndex) {
-        let is_member = || self.memberships.current().has_member(self.config.id, self.config.identity);
-        let replays = self.is_replaying() || leader_commit > self.log.last_index() && !is_member();
-        self.replay.end = Some(if replays { leader_commit } else { LogIndex::ZERO });
+    /// Refuses an append of an older term. The sender learns of the newer term from the envelope.
+    ///
+    /// No epoch is echoed: the sender may have restarted since, lead the current term, and have used the same epoch
+    /// again. Then it would take this for a reply to a current append.
+    pub(super) fn refuse_stale_append(&mut self, from: NodeId, append: &AppendEntries) {
+        let (epoch, seq, zero) = (NO_EPOCH, append.seq, LogIndex::ZERO);
+        let nothing = AppendReject { epoch, seq, last_index: zero, commit_index: zero, runs: Vec::new() };
+        self.send(from, Message::AppendReject(nothing));
     }
 
     pub(super) fn on_append(&mut self, from: NodeId, append: &mut AppendEntries) {
@@ -81,36 +56,32 @@ impl Raft {
         self.follow_commit(from, append.leader_commit);
     }
 
-    /// Notes that the log equals the leader's up to `last`, and that the leader waits for an acknowledgement.
-    #[inline]
-    pub(super) fn accept(&mut self, epoch: u64, last: LogIndex) {
-        if let Some(following) = self.role.following_mut() {
-            following.accepted(epoch, last);
+    /// Takes `from` for the leader of the current term, follows it, and restarts the election timer. `false` if two
+    /// servers claim to lead the same term.
+    pub(super) fn follow(&mut self, from: NodeId) -> bool {
+        match &self.role {
+            RoleState::Follower(Some(following)) if following.leader == from => {}
+            RoleState::Follower(None) | RoleState::PreCandidate(_) | RoleState::Candidate(_) => {
+                self.begin_following(from);
+            }
+            RoleState::Follower(Some(_)) | RoleState::Leader(_) => {
+                self.reject(from, Anomaly::TwoLeaders);
+                return false;
+            }
         }
+        self.wake(WakeReason::Message);
+        self.election.heard_leader(self.now);
+        self.election.decided();
+        self.reset_election_timer();
+        true
     }
 
-    /// Handles the usual append: one segment of the leader's own term, which continues this log and holds no
-    /// membership.
-    ///
-    /// Then nothing has to be compared or truncated. Returns whether the append was of this kind, and so is done.
-    #[inline]
-    fn append_usual(&mut self, from: NodeId, append: &mut AppendEntries) -> bool {
-        let Some(segment) = append.entries.only() else { return false };
-        let (last, term) = (self.log.last_id(), self.hard_state.current_term);
-        let follows = append.prev_log == last && segment.first_index() == last.index.next();
-        if !follows
-            || segment.one_term() != Some(term)
-            || segment.may_have_memberships()
-            || segment.last_index() > LogIndex::MAX
-        {
-            return false;
-        }
-        if let Some(segment) = append.entries.take_only() {
-            self.log.append(segment);
-        }
-        self.accept(append.epoch, self.log.last_index());
-        self.follow_commit(from, append.leader_commit);
-        true
+    #[cold]
+    fn begin_following(&mut self, leader: NodeId) {
+        self.role = RoleState::Follower(Some(Following::new(leader)));
+        self.election.set_quick_start(false);
+        self.yielded.leads(self.now);
+        self.out.events.push(Event::LeaderChanged { term: self.hard_state.current_term, leader: Some(leader) });
     }
 
     /// Entries follow on `prev_log`, their terms do not fall, and none is newer than the leader.
@@ -120,6 +91,20 @@ impl Raft {
             && first.first_term() >= append.prev_log.term
             && append.entries.last_term() <= Some(self.hard_state.current_term)
             && append.entries.last_index() <= Some(LogIndex::MAX)
+    }
+
+    /// Refuses an append because this log has no entry at `prev_log`, or another one.
+    fn refuse_append(&mut self, from: NodeId, append: &AppendEntries) {
+        self.note_refusal(append.prev_log.index);
+        let end = self.log.last_index().min(append.prev_log.index);
+        let reject = AppendReject {
+            epoch: append.epoch,
+            seq: append.seq,
+            last_index: end,
+            commit_index: self.log.commit,
+            runs: self.log.runs_up_to(end, self.config.max_reject_runs),
+        };
+        self.send(from, Message::AppendReject(reject));
     }
 
     /// Brings the log in line with `entries`: what already matches is kept, never truncated, so that a delayed or
@@ -158,15 +143,6 @@ impl Raft {
         self.extend(entries, changes)
     }
 
-    /// Appends entries that follow on the end of the log, and `changes`, which are the memberships among them.
-    fn extend(&mut self, entries: Entries, changes: Vec<(LogIndex, Membership)>) -> bool {
-        self.adopt_memberships(changes);
-        for segment in entries.into_segments() {
-            self.log.append(segment);
-        }
-        true
-    }
-
     /// The first index at which `entries` and the log differ. `known` is the last index that both of them reach.
     fn first_difference(&self, entries: &Entries, known: LogIndex) -> LogIndex {
         let begin = entries.first_index().unwrap_or_default();
@@ -183,6 +159,28 @@ impl Raft {
         entries.iter().find(differs).map_or(known.next(), |entry| entry.index)
     }
 
+    /// Appends entries that follow on the end of the log, and `changes`, which are the memberships among them.
+    fn extend(&mut self, entries: Entries, changes: Vec<(LogIndex, Membership)>) -> bool {
+        self.adopt_memberships(changes);
+        for segment in entries.into_segments() {
+            self.log.append(segment);
+        }
+        true
+    }
+
+    /// Notes that the log equals the leader's up to `last`, and that the leader waits for an acknowledgement.
+    #[inline]
+    pub(super) fn accept(&mut self, epoch: u64, last: LogIndex) {
+        if let Some(following) = self.role.following_mut() {
+            following.accepted(epoch, last);
+        }
+    }
+
+    /// Up to where the log is known to equal the leader's. Without a leader, that is the commit index.
+    pub(super) fn verified(&self) -> LogIndex {
+        self.role.following().map_or(self.log.commit, |following| following.verified(self.log.commit))
+    }
+
     /// Adopts the leader's commit index as far as the log is known to match.
     pub(super) fn follow_commit(&mut self, from: NodeId, leader_commit: LogIndex) {
         if leader_commit > LogIndex::MAX {
@@ -194,85 +192,8 @@ impl Raft {
     }
 
     /// Takes the entries up to `index`, which match the leader's, for committed.
-    fn learn_commit(&mut self, index: LogIndex) {
+    pub(super) fn learn_commit(&mut self, index: LogIndex) {
         self.log.commit_to(index.min(self.commit_limit()));
-    }
-
-    /// Refuses an append because this log has no entry at `prev_log`, or another one.
-    fn refuse_append(&mut self, from: NodeId, append: &AppendEntries) {
-        if let Some(following) = self.role.following()
-            && append.prev_log.index <= following.heartbeat_commit
-        {
-            self.note_lost(from, following.heartbeat_commit);
-        }
-        let end = self.log.last_index().min(append.prev_log.index);
-        let reject = AppendReject {
-            epoch: append.epoch,
-            seq: append.seq,
-            last_index: end,
-            commit_index: self.log.commit,
-            runs: self.log.runs_up_to(end, self.config.max_reject_runs),
-        };
-        self.send(from, Message::AppendReject(reject));
-    }
-
-    /// Refuses an append of an older term. The sender learns of the newer term from the envelope.
-    ///
-    /// No epoch is echoed: the sender may have restarted since, lead the current term, and have used the same epoch
-    /// again. Then it would take this for a reply to a current append.
-    pub(super) fn refuse_stale_append(&mut self, from: NodeId, append: &AppendEntries) {
-        let (epoch, seq, zero) = (NO_EPOCH, append.seq, LogIndex::ZERO);
-        let nothing = AppendReject { epoch, seq, last_index: zero, commit_index: zero, runs: Vec::new() };
-        self.send(from, Message::AppendReject(nothing));
-    }
-
-    pub(super) fn on_heartbeat(&mut self, from: NodeId, heartbeat: Heartbeat) {
-        if !self.follow(from) {
-            return;
-        }
-        self.needed_after = heartbeat.needed_after;
-        if heartbeat.commit > self.log.last_index() {
-            // A heartbeat's commit index never exceeds what this server has acknowledged as durable.
-            if heartbeat.commit > LogIndex::MAX || self.note_lost(from, heartbeat.commit) {
-                self.reject(from, Anomaly::CommitBeyondLog);
-            }
-        } else if let Some(following) = self.role.following_mut() {
-            following.heartbeat_commit = following.heartbeat_commit.max(heartbeat.commit);
-            // An old copy of the disk may hold other entries than were acknowledged. A log that ends in the leader's
-            // term matches as a whole. Of any other, the reply makes the leader compare the rest.
-            let matches = self.log.last_id().term == self.hard_state.current_term;
-            self.learn_commit(if matches { heartbeat.commit } else { heartbeat.commit.min(self.verified()) });
-        }
-        if let Some(round) = heartbeat.round {
-            let match_index = self.verified().min(self.durability.durable());
-            let is_behind = self.is_behind();
-            self.send_gated(
-                from,
-                Message::HeartbeatReply(HeartbeatReply {
-                    epoch: heartbeat.epoch,
-                    round,
-                    received: self.verified(),
-                    match_index,
-                    promise_ms: self.promise_ms(),
-                    priority: self.config.priority,
-                    vigil: self.sleep.wake_epoch(),
-                    is_behind,
-                }),
-            );
-        }
-    }
-
-    /// Answers a heartbeat of an older term, without an epoch, as in
-    /// [`refuse_stale_append`](Self::refuse_stale_append). An echoed epoch could confirm reads here, because rounds
-    /// begin at 1 in every term.
-    pub(super) fn refuse_stale_heartbeat(&mut self, from: NodeId, heartbeat: Heartbeat) {
-        if let Some(round) = heartbeat.round {
-            let zero = LogIndex::ZERO;
-            let (epoch, promise_ms, priority, vigil) = (NO_EPOCH, 0, self.config.priority, self.sleep.wake_epoch());
-            let (received, match_index, is_behind) = (zero, zero, true);
-            let reply = HeartbeatReply { epoch, round, received, match_index, promise_ms, priority, vigil, is_behind };
-            self.send(from, Message::HeartbeatReply(reply));
-        }
     }
 
     /// Acknowledges what is verified and durable, once for all appends that have come in and all writes that have
@@ -285,5 +206,29 @@ impl Raft {
             let leader = following.leader;
             self.send(leader, Message::AppendAck(ack));
         }
+    }
+
+    /// Handles the usual append: one segment of the leader's own term, which continues this log and holds no
+    /// membership.
+    ///
+    /// Then nothing has to be compared or truncated. Returns whether the append was of this kind, and so is done.
+    #[inline]
+    fn append_usual(&mut self, from: NodeId, append: &mut AppendEntries) -> bool {
+        let Some(segment) = append.entries.only() else { return false };
+        let (last, term) = (self.log.last_id(), self.hard_state.current_term);
+        let follows = append.prev_log == last && segment.first_index() == last.index.next();
+        if !follows
+            || segment.one_term() != Some(term)
+            || segment.may_have_memberships()
+            || segment.last_index() > LogIndex::MAX
+        {
+            return false;
+        }
+        if let Some(segment) = append.entries.take_only() {
+            self.log.append(segment);
+        }
+        self.accept(append.epoch, self.log.last_index());
+        self.follow_commit(from, append.leader_commit);
+        true
     }
 }

@@ -1,17 +1,21 @@
-//! The leader's side: proposals, replication, the commit rule and heartbeats (paper, sections 5.3 and 5.4.2).
-
-use std::time::Duration;
+//! The leader's rules of Figure 2, in the paper's order (sections 5.3 and 5.4.2).
+//!
+//! 1. Once elected, send heartbeats, and repeat them: `become_leader`, `broadcast_heartbeat`.
+//! 2. Append a client's command to the log: `propose`.
+//! 3. Send each follower the entries from its next index on: `replicate`. On success advance its indexes, and on a
+//!    refusal go back: `on_append_ack`, `on_append_reject`.
+//! 4. Commit an entry of the current term that a majority has: `advance_commit`.
+//!
+//! Inputs only change state. Appends leave in `lead`, once for each output, so that they form batches. The leader only
+//! appends to its log, and counts a copy, its own included, only when that copy is durable.
 
 use crate::flow::Lag;
-use crate::raft::Raft;
+use crate::raft::{RETRY_AFTER, Raft};
 use crate::state::{Leader, Progress, Reads, RoleState, Throttling};
 use crate::types::{
-    Anomaly, AppendAck, AppendEntries, AppendReject, ENTRY_HEADER, Entries, EntryKind, Event, FetchId, Heartbeat,
-    HeartbeatReply, Instant, LogId, LogIndex, Message, NodeId, ProposeError, Proposed, Segment, WakeReason,
+    Anomaly, AppendAck, AppendEntries, AppendReject, Entries, EntryKind, Event, Instant, LogId, LogIndex, Message,
+    NodeId, ProposeError, Proposed, Segment, WakeReason,
 };
-
-/// The `retry_after` of a refused command. Clients double it with each further refusal.
-pub(crate) const RETRY_AFTER: Duration = Duration::from_millis(10);
 
 impl Raft {
     pub(super) fn become_leader(&mut self) {
@@ -43,6 +47,17 @@ impl Raft {
         }
     }
 
+    /// Sends a heartbeat of the present round to everyone. [`begin_round_if_due`](Self::begin_round_if_due) keeps time.
+    pub(super) fn broadcast_heartbeat(&mut self) {
+        self.update_throttling();
+        self.needed_after = self.needed_after();
+        self.forgive_silence();
+        let RoleState::Leader(leader) = &mut self.role else { return };
+        leader.heartbeat_at = self.config.heartbeat_after(self.now);
+        leader.reads.all_asked_at = Instant::NEVER;
+        self.send_heartbeats(|_, _, _| true);
+    }
+
     /// Appends a batch of commands to the log, if this server leads (`Start` in the labs of MIT 6.5840).
     ///
     /// The batch is taken whole or not at all. It leaves with the next [`take_output`](Self::take_output), to the
@@ -61,24 +76,8 @@ impl Raft {
         if let Some(to) = self.transferring_to() {
             return Err(ProposeError::Transferring { to, retry_after: RETRY_AFTER });
         }
-        let limit = self.config.max_entry_bytes;
-        let mut bytes = 0usize;
-        for command in commands {
-            let size = command.as_ref().len();
-            if size > limit {
-                return Err(ProposeError::TooLarge { size, limit });
-            }
-            bytes = bytes.saturating_add(size + ENTRY_HEADER);
-        }
-        let (uncommitted, unapplied) = self.log.backlog();
-        // A batch larger than the whole limit must still be possible when nothing else is in progress; and so must the first one
-        // of a term, without which nothing that earlier leaders left uncommitted can ever be committed.
-        let first_of_term = self.log.last_id().term < self.hard_state.current_term;
-        let over =
-            uncommitted > 0 && !first_of_term && uncommitted.saturating_add(bytes) > self.config.max_uncommitted_bytes;
-        if over || unapplied > self.config.max_unapplied_bytes {
-            return Err(ProposeError::Busy { retry_after: RETRY_AFTER });
-        }
+        let bytes = self.check_sizes(commands)?;
+        self.check_backlog(bytes)?;
         let first = self.log.last_index().next();
         let term = self.hard_state.current_term;
         let segment = self.pack_next(EntryKind::Command, commands).ok_or(ProposeError::BadBatch)?;
@@ -124,33 +123,6 @@ impl Raft {
         self.leave_when_removed();
     }
 
-    /// Whether a leadership transfer or a failed snapshot may need a retry. Retries have no deadline of their own: they
-    /// happen with any output, at the latest with that of the next heartbeat. For a check in debug builds.
-    pub(super) fn tries_again(&self) -> bool {
-        let RoleState::Leader(leader) = &self.role else { return false };
-        leader.transfer.is_some() || leader.progress.values().any(|progress| progress.snapshot.has_failed())
-    }
-
-    /// Runs `f` for every follower, with its progress taken out of the leader's state: meanwhile, `leader.progress` is
-    /// empty.
-    pub(super) fn with_each_progress(&mut self, mut f: impl FnMut(&mut Raft, NodeId, &mut Progress)) {
-        let RoleState::Leader(leader) = &mut self.role else { return };
-        let mut all = std::mem::take(&mut leader.progress);
-        for (peer, progress) in all.iter_mut() {
-            f(self, peer, progress);
-        }
-        if let RoleState::Leader(leader) = &mut self.role {
-            leader.progress = all;
-        }
-    }
-
-    pub(super) fn progress_mut(&mut self, peer: NodeId) -> Option<&mut Progress> {
-        match &mut self.role {
-            RoleState::Leader(leader) => leader.progress.get_mut(peer),
-            _ => None,
-        }
-    }
-
     /// Whether any follower lacks entries, a probe or a snapshot, and has room for more in flight.
     fn lacks_something(&self) -> bool {
         let RoleState::Leader(leader) = &self.role else { return false };
@@ -179,15 +151,7 @@ impl Raft {
                 }
                 return;
             }
-            let most_bytes = self.append_limit(peer, progress);
-            match self.log.cached(first, last, most_bytes) {
-                Some(entries) => self.send_append(peer, progress, entries),
-                None => {
-                    progress.catch_up.fetch =
-                        Some(self.fetch(first, self.end_of_fetch().clamp(first, last), most_bytes));
-                    return;
-                }
-            }
+            self.send_or_fetch(peer, progress, last);
             if progress.next_index > last {
                 // It was sent all that it may get: another turn would only find that out.
                 return;
@@ -199,8 +163,9 @@ impl Raft {
     /// committed one of its own.
     ///
     /// An earlier leader may have left an uncommitted entry behind that gives this follower a vote. A server with that
-    /// entry needs the vote, and would be refused for a newer entry; and the follower does not stand, since its own log
-    /// gives it no vote. If this leader were lost then, nobody might be elected, although both majorities are there.
+    /// entry needs the vote, and would be refused for a newer entry; and the follower does not campaign, since its own
+    /// log gives it no vote. If this leader were lost then, nobody might be elected, although both majorities are
+    /// there.
     #[inline]
     fn last_to_send(&self, peer: NodeId) -> LogIndex {
         if self.memberships.voters().contains(peer) || self.own_term_committed() {
@@ -219,11 +184,8 @@ impl Raft {
         };
         let last = entries.last_index().unwrap_or(prev);
         let round = if let RoleState::Leader(leader) = &self.role { leader.reads.round } else { 0 };
-        self.charge_throttle(peer, progress, entries.byte_len());
+        self.charge_throttle(peer, progress, entries.byte_len(), last);
         let seq = progress.sent(last, entries.byte_len(), round, self.now);
-        if last >= self.log.last_index() {
-            progress.lacks_nothing();
-        }
         progress.told_commit = progress.told_commit.max(self.log.commit.min(last));
         let append = AppendEntries {
             epoch: progress.epoch,
@@ -235,89 +197,13 @@ impl Raft {
         self.send(peer, Message::AppendEntries(append));
     }
 
-    /// Announces new commits: usually the next append carries the commit index, but if none comes within
-    /// [`Config::commit_notification_delay`](crate::Config::commit_notification_delay), a heartbeat does.
-    fn notify_commits(&mut self) {
-        if self.sleep.is_asleep() {
-            // `Quiesce` has told the followers already, and a heartbeat would wake them.
-            return;
-        }
-        let (now, delay, commit) = (self.now, self.config.commit_notification_delay, self.log.commit);
-        let RoleState::Leader(leader) = &mut self.role else { return };
-        // A follower with appends in flight will acknowledge them, and is looked at again then.
-        let has_news =
-            |progress: &Progress| progress.is_quiet() && progress.match_index.min(commit) > progress.told_commit;
-        let any = leader.progress.values().any(has_news);
-        let due = delay.is_zero() || leader.notify_commit_at.is_some_and(|at| now >= at);
-        let soon = || self.config.aligned(now + delay, delay);
-        leader.notify_commit_at = (any && !due).then(|| leader.notify_commit_at.unwrap_or_else(soon));
-        if any && due {
-            self.with_each_progress(|raft, peer, progress| {
-                if progress.is_quiet() {
-                    raft.notify_commit(peer, progress);
-                }
-            });
-        }
-    }
-
-    /// The commit index that a follower can be told, if that is news to it: no higher than its match index.
-    fn commit_news(&self, progress: &Progress) -> Option<LogIndex> {
-        Some(progress.match_index.min(self.log.commit)).filter(|commit| *commit > progress.told_commit)
-    }
-
-    /// Tells a follower the commit index at once, if that is news to it.
-    pub(super) fn notify_commit(&mut self, peer: NodeId, progress: &mut Progress) {
-        if let Some(commit) = self.commit_news(progress) {
-            progress.told_commit = commit;
-            let (epoch, needed_after) = (progress.epoch, self.needed_after);
-            self.send(peer, Message::Heartbeat(Heartbeat { epoch, commit, round: None, needed_after }));
-        }
-    }
-
-    /// Sends a heartbeat of the present round to everyone.
-    pub(super) fn broadcast_heartbeat(&mut self) {
-        self.sample_commits();
-        self.note_majority();
-        self.needed_after = self.needed_after();
-        self.forgive_silence();
-        let RoleState::Leader(leader) = &mut self.role else { return };
-        leader.heartbeat_at = self.config.heartbeat_after(self.now);
-        leader.reads.all_asked_at = Instant::NEVER;
-        self.send_heartbeats(|_, _, _| true);
-    }
-
-    /// Sends a heartbeat of the present round to the followers for which `to` returns true.
-    pub(super) fn send_heartbeats(&mut self, to: impl Fn(&Raft, NodeId, &Progress) -> bool) {
-        let RoleState::Leader(leader) = &self.role else { return };
-        let round = Some(leader.reads.round);
-        self.with_each_progress(|raft, peer, progress| {
-            if !to(raft, peer, progress) {
-                return;
-            }
-            progress.told_commit = progress.told_commit.max(progress.match_index.min(raft.log.commit));
-            let commit = progress.heartbeat_commit(raft.log.commit);
-            let (epoch, needed_after) = (progress.epoch, raft.needed_after);
-            raft.send(peer, Message::Heartbeat(Heartbeat { epoch, commit, round, needed_after }));
-        });
-    }
-
-    /// The index after which some member still needs the log; `None` if this server does not lead.
-    pub(super) fn needed_by_followers(&self) -> Option<LogIndex> {
-        let RoleState::Leader(leader) = &self.role else { return None };
-        let (start, last) = (self.log.start().index, self.log.last_index());
-        let members = leader.progress.values().filter(|progress| progress.leaves_at.is_none());
-        let places = members.map(|progress| progress.needs_after().unwrap_or(leader.inherited_need));
-        // A follower that needs compacted entries gets a snapshot, and does not count.
-        Some(places.filter(|at| *at >= start).min().unwrap_or(last))
-    }
-
     pub(super) fn on_append_ack(&mut self, from: NodeId, ack: AppendAck) {
         self.note_match(from, ack.epoch, ack.match_index);
     }
 
     /// Notes that a follower's disk has everything up to `match_index`. Returns `false` if the report is ignored,
     /// because its epoch is outdated or the index beyond the log.
-    fn note_match(&mut self, from: NodeId, epoch: u64, match_index: LogIndex) -> bool {
+    pub(super) fn note_match(&mut self, from: NodeId, epoch: u64, match_index: LogIndex) -> bool {
         let max_appends = self.config.max_inflight_appends;
         let (last, now, patience) = (self.log.last_index(), self.now, self.config.heartbeat_interval);
         let Some(progress) = self.progress_mut(from).filter(|progress| progress.epoch == epoch) else { return false };
@@ -337,7 +223,7 @@ impl Raft {
         let ascending = |w: &[LogId]| w[0].term < w[1].term && w[0].index < w[1].index;
         let sane = reject.commit_index <= last && reject.runs.windows(2).all(ascending);
         let (matched, exact) = self.log.matching(&reject.runs, reject.last_index, reject.commit_index);
-        // Only an append that is accepted lets a follower commit what it has. If it may get no entries, a probe must do.
+        // Only an accepted append lets a follower commit what it has. If it may get no entries, a probe must do.
         let exact = exact && !(self.last_to_send(from)..last).contains(&matched);
         let Some(progress) = self.progress_mut(from).filter(|progress| progress.epoch == reject.epoch) else { return };
         progress.contact.answered(now);
@@ -356,54 +242,8 @@ impl Raft {
         progress.rejected(matched.min(last), exact);
     }
 
-    pub(super) fn on_heartbeat_reply(&mut self, from: NodeId, reply: HeartbeatReply) {
-        let limit = self.config.election_timeout.max(self.config.heartbeat_interval.saturating_mul(4));
-        let (last, now) = (self.log.last_index(), self.now);
-        let newest_round = match &self.role {
-            RoleState::Leader(leader) => leader.reads.round,
-            _ => return,
-        };
-        if reply.round > newest_round || !self.note_match(from, reply.epoch, reply.match_index) {
-            return;
-        }
-        let promised_until = self.promised_until(reply.round, reply.promise_ms);
-        let start = self.log.start().index;
-        let slow_at_most = self.config.write_stall_limit().saturating_mul(8);
-        let Some(progress) = self.progress_mut(from) else { return };
-        if reply.round >= progress.reply.round {
-            (progress.reply.priority, progress.reply.is_behind) = (reply.priority, reply.is_behind);
-        }
-        progress.reply.promised_until = progress.reply.promised_until.max(promised_until);
-        if reply.round > progress.reply.round {
-            let is_doubtful = progress.is_doubtful(reply.received) && progress.next_index > start;
-            if reply.is_behind {
-                progress.reply.lags(now, slow_at_most);
-            }
-            (progress.reply.round, progress.reply.at) = (reply.round, now);
-            progress.reply.wake_epoch = Some(reply.vigil);
-            progress.heard(reply.received.min(last), reply.round, now, limit);
-            if is_doubtful {
-                self.verify_match(from);
-            }
-        }
-        self.confirm_reads();
-    }
-
-    pub(super) fn fetched_for_follower(&mut self, id: FetchId, entries: &Entries) {
-        let own = self.is_own(entries);
-        self.with_each_progress(|raft, peer, progress| {
-            if progress.catch_up.fetch != Some(id) {
-                return;
-            }
-            progress.catch_up.fetch = None;
-            if own && entries.first_index() == Some(progress.next_index) {
-                raft.send_append(peer, progress, entries.clone());
-            }
-        });
-    }
-
-    /// The commit rule: an entry of the *current* term that is durable on a majority is committed, and with it all before it. Entries
-    /// of older terms are never committed by counting (paper, section 5.4.2, Figure 8).
+    /// The commit rule: an entry of the *current* term that is durable on a majority is committed, and with it all
+    /// before it. Entries of older terms are never committed by counting (paper, section 5.4.2, Figure 8).
     #[inline]
     pub(super) fn advance_commit(&mut self) {
         if self.is_leader() && self.log.commit < self.log.last_index() {
@@ -433,12 +273,5 @@ impl Raft {
         let index = self.memberships.voters().committed(reached);
         let counts = index > self.log.commit && self.log.term_at(index) == Some(self.hard_state.current_term);
         counts.then_some(index)
-    }
-
-    /// The latest time since which a majority, this server included, has been heard.
-    pub(super) fn quorum_heard_at(&self, leader: &Leader) -> Instant {
-        let (own, now) = (self.config.id, self.now);
-        let heard = |id| if id == own { now } else { leader.progress.get(id).map_or(Instant(0), |p| p.contact.last) };
-        self.memberships.voters().quorum_value(heard).unwrap_or(now)
     }
 }

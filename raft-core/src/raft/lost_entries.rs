@@ -30,6 +30,15 @@ impl Raft {
         is_news
     }
 
+    /// As a follower that refuses an append after `prev`: notes a loss if it had acknowledged that entry.
+    pub(super) fn note_refusal(&mut self, prev: LogIndex) {
+        if let Some(following) = self.role.following()
+            && prev <= following.heartbeat_commit
+        {
+            self.note_lost(following.leader, following.heartbeat_commit);
+        }
+    }
+
     /// As a follower: forgets the loss once the disk has the entries again.
     pub(super) fn check_lost(&mut self) {
         if let Some(lost) = self.integrity.lost

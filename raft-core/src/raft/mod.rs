@@ -1,15 +1,32 @@
-//! [`Raft`], the entry point of the core: dispatches every input, collects every output, and applies the rules about
-//! terms.
+//! [`Raft`], the entry point of the core: dispatches every input, and collects every output.
+//!
+//! The rules of the paper's Figure 2 are in five files. Read them in this order:
+//!
+//! | file | part of Figure 2 |
+//! |---|---|
+//! | `all_servers.rs`, `applying.rs` | persistent state, and the rules for all servers |
+//! | `election.rs` | RequestVote, and the rules for followers and candidates |
+//! | `follower.rs` | AppendEntries |
+//! | `leader.rs` | the rules for leaders |
+//!
+//! Each of the other files has one extension, and can be skipped at first. ARCHITECTURE.md lists the function and a
+//! test for each rule.
 
+mod all_servers;
 mod applying;
 mod catch_up;
 mod conflict;
 mod election;
+mod election_timing;
 #[cfg(feature = "sim")]
 mod explored;
 mod follower;
+mod heartbeat;
 mod leader;
+mod lease;
+mod limits;
 mod lost_entries;
+mod pre_vote;
 mod quiescence;
 mod read;
 mod reconfigure;
@@ -17,6 +34,7 @@ mod recovery;
 mod returning;
 mod snapshot;
 mod status;
+mod step_down;
 mod transfer;
 
 use rand::rngs::SmallRng;
@@ -25,14 +43,14 @@ use rand::{RngExt, SeedableRng};
 use crate::flow::Lag;
 use crate::log::{Durability, Log, Memberships};
 use crate::state::{
-    Applying, Belonging, ElectionTimer, Forwarded, Integrity, Leader, Progress, ReadOrigin, Replay, Restoring,
-    RoleState, Serials, Sleep, Yielded,
+    Applying, Belonging, ElectionTimer, Forwarded, Integrity, Progress, Replay, Restoring, RoleState, Serials, Sleep,
+    Yielded,
 };
 use crate::types::{
     Anomaly, Config, ConfigError, Entries, Envelope, Event, Fetch, FetchId, HardState, Input, Instant, LogId, LogIndex,
-    Message, NodeId, Output, Pending, ReadOutcome, Recovered, StepDownReason, Term, WakeReason, Write, WriteSeq,
+    Message, NodeId, Output, Pending, Recovered, Term, WakeReason, WriteSeq,
 };
-pub(crate) use leader::RETRY_AFTER;
+pub(crate) use limits::RETRY_AFTER;
 
 /// One server of a Raft cluster, as a deterministic state machine. See the [crate]'s documentation for the order of calls.
 ///
@@ -290,7 +308,7 @@ impl Raft {
     #[inline(never)]
     fn release(&mut self) {
         let term = self.hard_state.current_term;
-        let stands = matches!(self.role, RoleState::Candidate(_));
+        let is_candidate = matches!(self.role, RoleState::Candidate(_));
         let mut voted = false;
         self.out.messages.extend(self.durability.released().filter(|message| {
             let (request, vote) = match &message.body {
@@ -298,7 +316,7 @@ impl Raft {
                 Message::RequestVoteReply(reply) => (false, reply.granted),
                 _ => return true,
             };
-            let current = message.term == term && (!request || stands);
+            let current = message.term == term && (!request || is_candidate);
             voted |= current && (request || vote);
             // Vote requests of an election that is over are dropped; the log that they describe may have changed, too.
             !request || current
@@ -306,6 +324,14 @@ impl Raft {
         if voted && self.election.is_open() {
             // The message leaves only now: a slow disk must not use up the time that the others have to answer.
             self.reset_election_timer();
+        }
+    }
+
+    fn check_timers(&mut self) {
+        if self.is_leader() {
+            self.check_leadership();
+        } else {
+            self.check_election_timer();
         }
     }
 
@@ -329,39 +355,6 @@ impl Raft {
             }
         }
         self.receive_any(message);
-    }
-
-    #[inline(never)]
-    fn receive_any(&mut self, message: &mut Envelope) {
-        let from = message.from;
-        if let Some(reason) = self.anomaly(message) {
-            self.reject(from, reason);
-            return;
-        }
-        if message.term > self.hard_state.current_term && !self.ignores_newer_term(message) {
-            self.become_follower(message.term, StepDownReason::NewerTerm);
-        }
-        let (term, current) = (message.term, self.hard_state.current_term);
-        match &mut message.body {
-            Message::PreVote(request) => self.on_pre_vote(from, term, *request),
-            Message::RequestVote(request) => self.on_request_vote(from, term, *request),
-            Message::AppendEntries(append) if term == current => self.on_append(from, append),
-            Message::AppendEntries(append) => self.refuse_stale_append(from, append),
-            Message::Heartbeat(heartbeat) if term == current => self.on_heartbeat(from, *heartbeat),
-            Message::Heartbeat(heartbeat) => self.refuse_stale_heartbeat(from, *heartbeat),
-            Message::PreVoteReply(reply) => self.on_pre_vote_reply(from, *reply),
-            // Replies of an older term belong to an election or a leadership that is over, and so do `TimeoutNow` and
-            // `Quiesce`. A server that asks for a read index will ask again.
-            _ if term < current => {}
-            Message::RequestVoteReply(reply) => self.on_vote_reply(from, *reply),
-            Message::AppendAck(ack) => self.on_append_ack(from, *ack),
-            Message::AppendReject(reject) => self.on_append_reject(from, reject),
-            Message::HeartbeatReply(reply) => self.on_heartbeat_reply(from, *reply),
-            Message::TimeoutNow(request) => self.on_timeout_now(from, *request),
-            Message::ReadIndex(request) => self.on_read_index(from, *request),
-            Message::ReadIndexReply(reply) => self.on_read_index_reply(from, *reply),
-            Message::Quiesce(quiesce) => self.on_quiesce(from, *quiesce),
-        }
     }
 
     /// Checks a message's addresses, and the range of its terms and indices. Returns what is wrong.
@@ -389,36 +382,6 @@ impl Raft {
         self.out.events.push(Event::Rejected { from, reason });
     }
 
-    /// Enters a newer term as a follower, or gives up leadership within the present one. The vote is cleared only with
-    /// a newer term.
-    fn become_follower(&mut self, term: Term, reason: StepDownReason) {
-        let former_leader = self.leader();
-        if let RoleState::Leader(leader) = std::mem::replace(&mut self.role, RoleState::Follower(None)) {
-            // Only a leader has no timer running. Other roles keep their deadline: otherwise candidates that cannot win
-            // would keep the one that can from campaigning (paper, section 5.2).
-            self.reset_election_timer();
-            self.lose_reads(leader);
-            self.out.events.push(Event::SteppedDown { term: self.hard_state.current_term, reason });
-        }
-        if term > self.hard_state.current_term {
-            self.hard_state = HardState { current_term: term, voted_for: None };
-            self.durability.hard_state_changed();
-        }
-        if let Some(leader) = former_leader {
-            self.leadership_ended(leader);
-        }
-    }
-
-    /// Gives up the unanswered reads of a leader that steps down.
-    fn lose_reads(&mut self, leader: Leader) {
-        let readers = leader.reads.waiting.iter().map(|read| read.reader).chain(leader.reads.arrived);
-        // Followers notice by themselves, and ask the next leader.
-        self.out.reads.extend(readers.filter_map(|reader| match reader {
-            ReadOrigin::Own(id) => Some(ReadOutcome::Lost { id }),
-            ReadOrigin::Follower(..) => None,
-        }));
-    }
-
     /// As a follower: stops following the leader, if one is known.
     fn forget_leader(&mut self) {
         if let RoleState::Follower(following) = &mut self.role
@@ -443,59 +406,6 @@ impl Raft {
         self.out.events.push(Event::LeaderChanged { term: self.hard_state.current_term, leader: None });
     }
 
-    /// Whether the quorum only seems lost because this leader itself has paused. Then it need not step down yet.
-    #[cold]
-    fn excuses_silence(&mut self) -> bool {
-        self.forgive_silence();
-        let RoleState::Leader(leader) = &self.role else { return false };
-        self.now < self.quorum_heard_at(leader) + self.config.election_timeout
-    }
-
-    /// After a pause of the leader itself, gives its followers that much more time to answer.
-    ///
-    /// A heartbeat that is late by an interval or more shows the pause: meanwhile the followers were not asked, so
-    /// their silence says nothing. If it is late by an election timeout, they may have elected another leader, and get
-    /// no extra time. Each delay counts once: then the heartbeat is due now.
-    fn forgive_silence(&mut self) {
-        let (now, timeout) = (self.now, self.config.election_timeout);
-        let RoleState::Leader(leader) = &mut self.role else { return };
-        let late = now.since(leader.heartbeat_at);
-        if late < self.config.heartbeat_interval || late >= timeout {
-            return;
-        }
-        leader.heartbeat_at = now;
-        for progress in leader.progress.values_mut() {
-            progress.contact.last = (progress.contact.last + late).min(now);
-        }
-    }
-
-    fn check_timers(&mut self) {
-        if let RoleState::Leader(leader) = &self.role {
-            let counts = self.config.check_quorum && !self.sleep.is_asleep();
-            let (now, timeout) = (self.now, self.config.election_timeout);
-            // Cheap check first: if all were heard, so was a majority.
-            let silent = |progress: &Progress| now >= progress.contact.last + timeout;
-            let someone_silent = counts && leader.progress.values().any(silent);
-            if someone_silent && now >= self.quorum_heard_at(leader) + timeout && !self.excuses_silence() {
-                self.become_follower(self.hard_state.current_term, StepDownReason::QuorumLost);
-            } else if self.stall_deadline().is_some_and(|at| self.now >= at) {
-                self.become_follower(self.hard_state.current_term, StepDownReason::WriteStalled);
-            }
-            if self.transferring_to().is_some() {
-                self.check_transfer();
-            }
-        } else if !self.sleep.is_asleep() && !self.integrity.is_halted && self.now >= self.election.deadline() {
-            if self.election.is_open() && !self.durability.hard_state_durable() {
-                // Its vote or vote request still waits for the disk; one of a newer term would have to wait as well.
-                return self.reset_election_timer();
-            }
-            self.election.expired();
-            self.campaign();
-        } else if !matches!(self.role, RoleState::Follower(_)) {
-            self.repeat_vote_requests();
-        }
-    }
-
     fn persisted(&mut self, seq: WriteSeq) {
         let led = self.is_leader();
         if self.durability.persisted(seq, self.now) {
@@ -509,29 +419,6 @@ impl Raft {
             self.has_output = true;
             self.reject(self.config.id, Anomaly::Driver);
         }
-    }
-
-    /// Puts everything that is in no write yet into one, in `place`, which may still hold an earlier one that was
-    /// carried out.
-    fn write(&mut self, place: &mut Option<Write>) {
-        let (from, last) = (self.durability.unwritten(), self.log.last_index());
-        let entries = if from > last {
-            if !self.durability.is_dirty() {
-                // Nearly always `place` is empty already, and a check costs less than a store.
-                if place.is_some() {
-                    *place = None;
-                }
-                return;
-            }
-            Entries::new()
-        } else {
-            // Entries that are in no write yet are always in memory.
-            self.log.cached_tail(from)
-        };
-        // Only entries that are in the write may count as durable after it.
-        let written = entries.last_index().unwrap_or(from.prev());
-        debug_assert_eq!(written, last.max(from.prev()), "entries are neither written nor in memory");
-        self.durability.next_write_into(place, self.hard_state, entries, written, self.now);
     }
 
     /// Asks for entries that are only on the disk.
@@ -550,6 +437,26 @@ impl Raft {
             }
             None => segment.iter().all(|entry| self.log.contains(entry.id())),
         })
+    }
+
+    /// Runs `f` for every follower, with its progress taken out of the leader's state: meanwhile, `leader.progress` is
+    /// empty.
+    fn with_each_progress(&mut self, mut f: impl FnMut(&mut Raft, NodeId, &mut Progress)) {
+        let RoleState::Leader(leader) = &mut self.role else { return };
+        let mut all = std::mem::take(&mut leader.progress);
+        for (peer, progress) in all.iter_mut() {
+            f(self, peer, progress);
+        }
+        if let RoleState::Leader(leader) = &mut self.role {
+            leader.progress = all;
+        }
+    }
+
+    fn progress_mut(&mut self, peer: NodeId) -> Option<&mut Progress> {
+        match &mut self.role {
+            RoleState::Leader(leader) => leader.progress.get_mut(peer),
+            _ => None,
+        }
     }
 
     /// Sends a message at once. Whatever it promises about the disk must be durable already.

@@ -119,16 +119,21 @@ impl Raft {
 
     /// Notes activity in the group, and wakes this server up if it slept: a leader sends heartbeats again at once, a
     /// follower restarts its election timer.
-    ///
-    /// Neither has heard anything while it slept, so the silence counts only from now on.
+    #[inline]
     pub(super) fn wake(&mut self, reason: WakeReason) {
-        let now = self.now;
         if let RoleState::Leader(leader) = &mut self.role {
-            leader.busy_at = now;
+            leader.busy_at = self.now;
         }
-        if !self.end_sleep(reason) {
-            return;
+        if self.sleep.is_asleep() {
+            self.resume(reason);
         }
+    }
+
+    /// Ends the sleep. This server has heard nothing while it slept, so the silence counts only from now on.
+    #[cold]
+    fn resume(&mut self, reason: WakeReason) {
+        let now = self.now;
+        self.end_sleep(reason);
         if let RoleState::Leader(leader) = &mut self.role {
             leader.heartbeat_at = now;
             leader.progress.values_mut().for_each(|progress| progress.presumed_present(now));
@@ -150,6 +155,15 @@ impl Raft {
     fn wake_leader(&mut self) {
         if let Some(leader) = self.role.following().map(|following| following.leader) {
             self.send(leader, Message::PreVote(VoteRequest { last_log: self.log.last_id(), transfer: false }));
+        }
+    }
+
+    /// Sends pre-votes from a server that may not campaign. It cannot win, but it wakes the others: the leader may have
+    /// told everyone else to sleep, and then nobody would ever contact this server again.
+    pub(super) fn wake_voters(&mut self) {
+        let is_member = self.memberships.current().has_member(self.config.id, self.config.identity);
+        if self.config.quiesce_after.is_some() && is_member {
+            self.send_pre_votes();
         }
     }
 

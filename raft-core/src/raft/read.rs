@@ -1,4 +1,4 @@
-//! Linearizable reads without a log entry (ReadIndex and leases; thesis, section 6.4).
+//! Linearizable reads without a log entry (ReadIndex; thesis, section 6.4).
 //!
 //! A follower asks the leader for a read index, and reads locally once it has applied that much.
 
@@ -6,7 +6,7 @@ use std::cmp::Reverse;
 use std::time::Duration;
 
 use crate::raft::Raft;
-use crate::state::{Covered, Forwarded, ForwardedRead, Progress, ReadOrigin, Reads, RoleState};
+use crate::state::{Covered, Forwarded, ForwardedRead, Leader, Progress, ReadOrigin, Reads, RoleState};
 use crate::types::{
     Anomaly, Instant, LogIndex, Message, NodeId, ReadError, ReadId, ReadIndex, ReadIndexReply, ReadOutcome, WakeReason,
 };
@@ -70,24 +70,6 @@ impl Raft {
         Ok(id)
     }
 
-    /// As [`read_index`](Self::read_index), but without a round trip while this server leads and has a
-    /// [lease](crate::Lease).
-    ///
-    /// `now` must not be earlier than the client's request.
-    ///
-    /// # Errors
-    /// When this server neither leads nor knows a leader.
-    pub fn read_by_lease(&mut self, now: Instant) -> Result<ReadId, ReadError> {
-        let id = self.read_index(now)?;
-        if self.has_lease()
-            && let RoleState::Leader(leader) = &mut self.role
-        {
-            leader.reads.arrived.pop();
-            self.out.reads.push(ReadOutcome::Ready { id, index: self.log.commit });
-        }
-        Ok(id)
-    }
-
     /// Forgets a read that was not confirmed in time, and whose clients were told so. Must be the oldest read of this
     /// server's own clients.
     ///
@@ -103,25 +85,14 @@ impl Raft {
         }
     }
 
-    /// Whether this leader has a lease: no other server can have been elected, as of the latest time handed in.
-    ///
-    /// That is so while a majority has promised not to vote, and this leader has told no server to stand. It must also
-    /// have committed an entry of its own term: before, it does not know what is committed.
-    pub(crate) fn has_lease(&self) -> bool {
-        let RoleState::Leader(leader) = &self.role else { return false };
-        if self.config.lease.is_none() || leader.transfer.is_some() || leader.lease_void || !self.own_term_committed() {
-            return false;
-        }
-        let own = self.config.id;
-        // This server votes for nobody while it leads.
-        let until = |id| {
-            if id == own {
-                Instant(u64::MAX)
-            } else {
-                leader.progress.get(id).map_or(Instant(0), |p| p.reply.promised_until)
-            }
-        };
-        self.memberships.voters().quorum_value(until).is_some_and(|until| self.now < until)
+    /// Gives up the unanswered reads of a leader that steps down.
+    pub(super) fn lose_reads(&mut self, leader: Leader) {
+        let readers = leader.reads.waiting.iter().map(|read| read.reader).chain(leader.reads.arrived);
+        // Followers notice by themselves, and ask the next leader.
+        self.out.reads.extend(readers.filter_map(|reader| match reader {
+            ReadOrigin::Own(id) => Some(ReadOutcome::Lost { id }),
+            ReadOrigin::Follower(..) => None,
+        }));
     }
 
     pub(crate) fn own_term_committed(&self) -> bool {
@@ -235,21 +206,6 @@ impl Raft {
             leader.reads.all_asked_at = Instant::NEVER;
             self.send_heartbeats(|_, _, _| true);
         }
-    }
-
-    /// The end, by this server's clock, of a promise not to vote that answers a heartbeat of `round`.
-    ///
-    /// It is counted from when the heartbeat was *sent*, because it is not known when it arrived, and is shortened by
-    /// the clock drift.
-    pub(super) fn promised_until(&self, round: u64, promise_ms: u32) -> Instant {
-        let (RoleState::Leader(leader), Some(lease)) = (&self.role, self.config.lease) else { return Instant(0) };
-        let newest = leader.reads.begun.len().checked_sub(1);
-        let place = newest.zip(usize::try_from(leader.reads.round.saturating_sub(round)).ok());
-        let Some(begun) = place.and_then(|(last, back)| leader.reads.begun.get(last.checked_sub(back)?)) else {
-            return Instant(0);
-        };
-        let nanos = u64::from(promise_ms) * 1000 * u64::from(1000_u32.saturating_sub(lease.drift_per_mille));
-        Instant(begun.0.saturating_add(nanos))
     }
 
     /// Updates the newest round that a majority, this server included, has answered.

@@ -176,12 +176,39 @@ impl Raft {
         is_current && self.replay.leader_commit > LogIndex::ZERO && self.replay.leader_commit <= self.log.commit
     }
 
+    /// Whether the memberships in this log may be of long ago: see [`Status::is_replaying`](crate::Status::is_replaying).
+    #[inline]
+    fn is_replaying(&self) -> bool {
+        match self.replay.end {
+            Some(end) => self.log.commit < end,
+            None => !self.memberships.has_had_member(self.config.id, self.config.identity),
+        }
+    }
+
+    /// Begins or prolongs a replay, by the commit index in an append. That append may still be refused.
+    #[inline]
+    pub(super) fn note_replay(&mut self, leader_commit: LogIndex) {
+        let is_member = || self.memberships.current().has_member(self.config.id, self.config.identity);
+        let replays = self.is_replaying() || leader_commit > self.log.last_index() && !is_member();
+        self.replay.end = Some(if replays { leader_commit } else { LogIndex::ZERO });
+    }
+
     /// The index after which some member still needs the log. A server that may lead next should keep those entries,
     /// too, if it can.
     ///
     /// On a follower: as the leader last reported; before any report, where the log began at the start.
     pub fn needed_after(&self) -> LogIndex {
         self.needed_by_followers().unwrap_or(self.needed_after)
+    }
+
+    /// The index after which some member still needs the log; `None` if this server does not lead.
+    fn needed_by_followers(&self) -> Option<LogIndex> {
+        let RoleState::Leader(leader) = &self.role else { return None };
+        let (start, last) = (self.log.start().index, self.log.last_index());
+        let members = leader.progress.values().filter(|progress| progress.leaves_at.is_none());
+        let places = members.map(|progress| progress.needs_after().unwrap_or(leader.inherited_need));
+        // A follower that needs compacted entries gets a snapshot, and does not count.
+        Some(places.filter(|at| *at >= start).min().unwrap_or(last))
     }
 
     /// The entry before the first one in the log.

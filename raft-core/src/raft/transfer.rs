@@ -152,6 +152,13 @@ impl Raft {
         }
     }
 
+    /// Whether a leadership transfer or a failed snapshot may need a retry. Retries have no deadline of their own: they
+    /// happen with any output, at the latest with that of the next heartbeat. For a check in debug builds.
+    pub(super) fn tries_again(&self) -> bool {
+        let RoleState::Leader(leader) = &self.role else { return false };
+        leader.transfer.is_some() || leader.progress.values().any(|progress| progress.snapshot.has_failed())
+    }
+
     /// Whether the next leader has the whole log, and all entries of this term are committed.
     fn next_leader_is_ready(&self) -> bool {
         let last_log = self.log.last_id();
@@ -298,5 +305,13 @@ impl Raft {
         if self.follow(from) && (last == request.last_log || has_more) {
             self.campaign_for_transfer();
         }
+    }
+
+    /// Campaigns without a pre-vote. Whatever comes of it, the next election of this server is an ordinary one.
+    fn campaign_for_transfer(&mut self) {
+        let Some(term) = self.hard_state.current_term.next().filter(|_| self.may_campaign()) else { return };
+        self.forget_leader();
+        self.out.events.push(Event::Campaigning { term, pre_vote: false });
+        self.start_election(term, true);
     }
 }

@@ -71,17 +71,22 @@ impl ElectionTimer {
     }
 
     /// Draws a timeout from `[t, 2t)`. `last_sync` is how long the last write took, in nanoseconds.
-    ///
-    /// t doubles after the first failed election, and again after the second: when votes take about an election timeout
-    /// to arrive, candidates would otherwise stop one another for ever.
+    #[inline]
     pub(crate) fn reset(&mut self, now: Instant, last_sync: u64) {
-        let mut base = self.base << self.failures.min(MOST_DOUBLINGS);
-        if self.failures > MOST_DOUBLINGS {
-            // A voter syncs its vote before it answers. If its disk is as slow as ours was, there is time for that now.
-            base = base.max(last_sync.saturating_mul(2).min(self.base.saturating_mul(MOST_TIMEOUTS)));
-        }
+        let base = if self.has_failed() { self.backed_off(last_sync) } else { self.base };
         let wait = base.saturating_add(self.rng.random_range(0..base));
         self.expire_at(Instant(now.0.saturating_add(wait)));
+    }
+
+    /// t doubles after the first failed election, and again after the second: when votes take about an election timeout
+    /// to arrive, candidates would otherwise stop one another for ever.
+    fn backed_off(&self, last_sync: u64) -> u64 {
+        let base = self.base << self.failures.min(MOST_DOUBLINGS);
+        if self.failures <= MOST_DOUBLINGS {
+            return base;
+        }
+        // A voter syncs its vote before it answers. If its disk is as slow as ours was, there is time for that now.
+        base.max(last_sync.saturating_mul(2).min(self.base.saturating_mul(MOST_TIMEOUTS)))
     }
 
     pub(crate) fn expire_at(&mut self, deadline: Instant) {

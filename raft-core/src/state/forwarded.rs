@@ -7,9 +7,9 @@ use crate::types::{Instant, ReadId};
 
 /// Reads at a follower that wait for the leader to confirm them.
 ///
-/// A [`ReadIndex`](crate::ReadIndex) request covers all reads that wait when it is sent. So an answer to it, however late, confirms all
-/// reads that had arrived before the request was sent, and no others. The reads outlive the role: the next leader
-/// confirms them, even if that is this server.
+/// A [`ReadIndex`](crate::ReadIndex) request covers all reads that wait when it is sent. So an answer to it, however
+/// late, confirms all reads that had arrived before the request was sent, and no others. The reads outlive the role:
+/// the next leader confirms them, even if that is this server.
 ///
 /// Invariants: `waiting` ascends in `request`, and reads that no request covers yet come last.
 #[derive(Clone, Debug)]

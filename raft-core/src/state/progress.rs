@@ -371,12 +371,20 @@ impl Progress {
             inflight,
             arrivals: Arrivals { received: _, advanced_at, timeout, acked_after },
             contact: Contact { last: last_contact, is_cut_off: _, has_answered: _ },
-            reply:
-                LastReply { round: _, at: replied_at, promised_until, priority: _, is_behind: _, slow_until, wake_epoch: _ },
+            reply,
             catch_up: CatchUp { throttle, permit: _, fetch: _ },
             rounds,
             snapshot,
         } = self;
+        let LastReply {
+            round: _,
+            at: replied_at,
+            promised_until,
+            priority: _,
+            is_behind: _,
+            slow_until,
+            wake_epoch: _,
+        } = reply;
         snapshot.forget_time(now);
         inflight.forget_time(now);
         (*advanced_at, *last_contact, *replied_at) = (now, now, now);

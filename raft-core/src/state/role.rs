@@ -16,7 +16,8 @@ use crate::types::{Instant, LogIndex, NodeId, ReadId};
 /// role a follower that knows no leader.
 #[derive(Clone, Debug)]
 #[cfg_attr(feature = "sim", derive(Hash))]
-#[expect(clippy::large_enum_variant, reason = "a server has one, and a leader looks at its state with every input")]
+// A plain tag is quicker to test than one that is packed into a field of the leader.
+#[repr(u8)]
 pub(crate) enum RoleState {
     /// `None` until the leader of the current term is heard, and after it has timed out.
     Follower(Option<Following>),
@@ -121,8 +122,8 @@ pub(crate) struct Reads {
     pub(crate) confirmed: u64,
     /// Reads that no round covers yet.
     pub(crate) arrived: Vec<ReadOrigin>,
-    /// When these get a round, if none is confirmed before; [`Instant::NEVER`] if time alone will not give them one. Of no
-    /// meaning while there are none.
+    /// When these get a round, if none is confirmed before; [`Instant::NEVER`] if time alone will not give them one. Of
+    /// no meaning while there are none.
     pub(crate) next_at: Instant,
     /// Reads that wait for their round to be confirmed.
     pub(crate) waiting: VecDeque<Covered>,
