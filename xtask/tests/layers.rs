@@ -30,6 +30,7 @@ fn runtime_imports_point_one_way() {
         "snapshot",
         "workers",
         "peers",
+        "startup",
         "founding",
         "handle",
         "event_loop",

@@ -15,6 +15,9 @@ mod workers;
 mod peers;
 
 #[doc(hidden)]
+pub mod startup;
+
+#[doc(hidden)]
 pub mod founding;
 
 mod handle;

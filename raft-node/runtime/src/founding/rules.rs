@@ -5,10 +5,9 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use raft_core::{LogId, LogIndex, Membership, NodeId, Status, Term};
+use raft_core::{LogIndex, Membership, NodeId, Status};
 use raft_net::CloseCode;
 use raft_net::founding::{Answer, FoundingId, Question, Stated};
-use raft_node_api::facts::Facts;
 use raft_node_api::protocol::{Member, NodeStatus};
 
 use super::record::Record;
@@ -233,75 +232,6 @@ pub(crate) fn stops_for_recovery(answer: Answer, place: KnownAddress) -> Option<
         None if place.since_led.is_some_and(|since| since <= LED_LATELY_WITHIN) => Some(Stop::ForGood),
         None => (place.since_start >= LEADER_HEARD_WITHIN).then_some(Stop::ForNow),
     }
-}
-
-/// Whether a node may be recovered or restored.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Recovery {
-    /// No: this node leads its cluster.
-    Refused(NodeId),
-    /// The other nodes may be about to elect a leader, or have one that was not asked yet.
-    Undecided,
-    /// Yes.
-    Allowed,
-}
-
-/// Judges the recovery or restore of the node `own` by the statuses of the `others` in its cluster that have answered.
-pub fn recovery(own: NodeId, others: &[NodeStatus]) -> Recovery {
-    if let Some(leader) = others.iter().find(|other| other.is_leader()) {
-        return Recovery::Refused(leader.node);
-    }
-    let has_log = |id: &NodeId| others.iter().any(|other| other.node == *id && other.last_index > 0);
-    let may_get_leader = |other: &NodeStatus| {
-        let voters = || other.members.iter().filter(|(_, member)| !member.is_learner()).map(|(id, _)| id);
-        let are_majority = voters().filter(|id| has_log(id)).count() > voters().count() / 2;
-        are_majority || other.leader.is_some_and(|leader| leader != own)
-    };
-    if others.iter().any(may_get_leader) { Recovery::Undecided } else { Recovery::Allowed }
-}
-
-/// The best survivor among the `others`, if its log is more up to date than one that ends with `own` (Raft paper, section
-/// 5.4.1).
-///
-/// Commit indices decide nothing: a follower learns only later that an entry in its log was acknowledged.
-pub fn newer_survivor(own: LogId, others: &[NodeStatus]) -> Option<&NodeStatus> {
-    let last = |other: &NodeStatus| (Facts::of(other).last_term, other.last_index);
-    others.iter().max_by_key(|other| last(other)).filter(|best| last(best) > (own.term, own.index.0))
-}
-
-/// The member of the cluster of `own` that has gone on from a later recovery or restore, if one is among the `foreign`
-/// nodes, which have other founding ids.
-pub fn successor<'a>(own: &Status, foreign: &'a [NodeStatus]) -> Option<&'a NodeStatus> {
-    let is_later = |other: &NodeStatus| Term(other.term).is_after_recovery() && Term(other.term) > own.current_term;
-    foreign.iter().find(|other| own.membership.contains(other.node) && is_later(other))
-}
-
-/// The node among the `others` that rules out a restore: it has data of a cluster that has or had a member at the address
-/// of the node that is to be restored. A leader is preferred. `was_member` is whether the backup has a member there.
-pub fn original(others: &[NodeStatus], was_member: bool, is_own_address: impl Fn(&str) -> bool) -> Option<&NodeStatus> {
-    let has_member_here = |other: &NodeStatus| other.members.values().any(|member| is_own_address(&member.address));
-    let originals = others.iter().filter(|other| other.last_index > 0 && (was_member || has_member_here(other)));
-    originals.max_by_key(|other| other.is_leader())
-}
-
-/// What is to be done with a stopped node.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Intent {
-    /// It is to go on alone with its own data.
-    Recovery,
-    /// It is to begin a cluster from a backup.
-    Restore {
-        /// Whether the backup has a member at the node's address.
-        was_member: bool,
-    },
-}
-
-/// Whether another node rules the `intent` out, if it may be alive and its status is not to be had. `is_listed` is whether
-/// the settings have that node among the peers.
-///
-/// Such a node may lead. Only a drill can do without it: a restore at an address of its own, with peers of its own.
-pub fn must_be_asked(intent: Intent, is_listed: bool) -> bool {
-    is_listed || intent != Intent::Restore { was_member: false }
 }
 
 /// Whether a node has been removed, by the statuses of the `others` in its cluster.

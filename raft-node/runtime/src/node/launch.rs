@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::future::Future;
+use std::path::Path;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -25,6 +26,7 @@ use crate::event_loop::wiring::{Ends, Parts, Site, wire};
 use crate::node_handle::Node;
 use crate::peers::admission::Doorkeeper;
 use crate::peers::status::Wait;
+use crate::startup::{Interrupted, LogState, Marker, Mode, Outcome, Request, Stored, plan};
 use crate::workers::data_dir::{self, Monitor};
 use crate::workers::inbox::Inbox;
 use crate::workers::new_cluster;
@@ -92,13 +94,17 @@ impl NodeSettings {
         let about = if site.info == MemberInfo::default() { Bytes::new() } else { site.info.encode() };
         let open = move || {
             let mut storage = data_dir::open_log(&data_dir, &owner, &options)?;
-            let is_asked_for = new_cluster::is_asked_for(&data_dir) && join != Some(true);
+            let (dormant, is_blank) = members_on_disk(&mut storage)?;
+            let mut stored = Stored::read(&data_dir);
+            stored.log = LogState::read(&mut storage, id)?;
+            if !is_blank && !matches!(stored.log, LogState::Entries { .. }) {
+                // Another group has entries.
+                stored.log = LogState::Entries { is_alone: false };
+            }
+            let outcome = carry_out_plan(&data_dir, &stored, join == Some(true))?;
+            let is_asked_for = outcome == Outcome::Bootstrap { is_requested: true };
             if is_asked_for && join.is_some() {
                 new_cluster::stop_joining(&mut storage)?;
-            }
-            let (dormant, is_blank) = members_on_disk(&mut storage)?;
-            if !is_blank {
-                new_cluster::delete(&data_dir)?;
             }
             if let Err(error) = open::delete_leftovers(&data_dir, &mut storage) {
                 tracing::warn!(%error, "cannot clear away the snapshots of deleted groups");
@@ -168,6 +174,21 @@ impl NodeSettings {
         let open = move || Ok(Parts::of(storage, transport, network));
         Ok((self.site()?, Box::new(open)))
     }
+}
+
+/// Plans the start of a node whose log is open, and deletes the obsolete markers.
+fn carry_out_plan(dir: &Path, stored: &Stored, joins: bool) -> Result<Outcome, StartError> {
+    let start = plan(stored, &Request::new(Mode::Node, joins));
+    if start.outcome == Outcome::Finish(Interrupted::Recovery) {
+        return Err(StartError::RecoveryUnfinished);
+    }
+    if start.obsolete.contains(&Marker::Recovering) {
+        tracing::warn!("a recovery was interrupted before it took effect, so this node is a member as before");
+    }
+    for marker in start.obsolete {
+        marker.delete(dir).map_err(|error| StartError::data_dir(dir, error))?;
+    }
+    Ok(start.outcome)
 }
 
 /// Replaces the certificates by each new value, until the sender is dropped.

@@ -12,11 +12,6 @@ use raft_storage::{RecoveredLog, Storage, StorageError, Store};
 
 use crate::base::files::layout::NEW_CLUSTER;
 
-/// Whether the data directory has the file.
-pub(crate) fn is_asked_for(data_dir: &Path) -> bool {
-    data_dir.join(NEW_CLUSTER).exists()
-}
-
 /// Deletes the file durably, if it is there.
 pub(crate) fn delete(data_dir: &Path) -> Result<(), StorageError> {
     let file = data_dir.join(NEW_CLUSTER);

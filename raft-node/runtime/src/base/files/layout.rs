@@ -33,6 +33,8 @@ pub const DIVERGED: &str = "DIVERGED";
 pub const MEMBER: &str = "member";
 /// The same while it is written.
 pub const MEMBER_UNFINISHED: &str = "member.tmp";
+/// The id and the cluster of a node in etcd mode.
+pub const IDENTITY: &str = "identity";
 /// The founding id of the cluster that the node belongs to.
 pub const FOUNDING: &str = "founding";
 

@@ -5,7 +5,6 @@ use std::num::NonZeroU64;
 use raft_core::{Config, Instant, LogId, Membership, MembershipChange, Raft as Core, Recovered, Term};
 use raft_net::founding::Claim;
 use raft_node_api::MemberInfo;
-use raft_node_api::facts::names::LAST_TERM;
 
 use super::*;
 use crate::peers::status::Refusal;
@@ -233,69 +232,6 @@ fn own(term: u64, index: u64) -> Status {
     let recovered = Recovered::fresh(Membership::of_voters([1, 2, 3].map(NodeId)));
     let status = Core::new(Config::new(OWN, 0), recovered, Instant(0)).unwrap().status();
     Status { last_log: LogId::new(Term(term), LogIndex(index)), ..status }
-}
-
-#[test]
-fn a_node_is_recovered_only_if_the_others_have_no_leader_and_can_elect_none() {
-    let all = [1, 2, 3];
-    let emptied = |node| NodeStatus { last_index: 0, ..other(node, None, &all) };
-    for (case, others, expected) in [
-        ("nobody answers", vec![], Recovery::Allowed),
-        ("a minority", vec![other(1, None, &all)], Recovery::Allowed),
-        ("a minority that this node has led", vec![other(1, Some(3), &all)], Recovery::Allowed),
-        ("emptied nodes", vec![emptied(1), emptied(2)], Recovery::Allowed),
-        ("a majority", vec![other(1, Some(3), &all), other(2, None, &all)], Recovery::Undecided),
-        ("a follower of a new member", vec![other(1, Some(4), &[1, 4, 5])], Recovery::Undecided),
-        ("a leader", vec![other(1, None, &all), other(2, Some(2), &all)], Recovery::Refused(NodeId(2))),
-    ] {
-        assert_eq!(recovery(OWN, &others), expected, "{case}");
-    }
-}
-
-#[test]
-fn the_best_survivor_has_the_highest_last_term_and_then_index() {
-    let survivor = |node, last_term, last_index, commit_index| {
-        let metrics = [(LAST_TERM.to_owned(), last_term)].into();
-        NodeStatus { last_index, commit_index, metrics, ..other(node, None, &[1, 2, 3]) }
-    };
-    for (case, others, expected) in [
-        ("it has more", vec![survivor(1, 2, 9, 8)], Some(1)),
-        ("it has the same", vec![survivor(1, 2, 7, 7)], None),
-        ("it has more that it does not know to be committed", vec![survivor(1, 2, 9, 4)], Some(1)),
-        ("a shorter log that ends in a later term", vec![survivor(1, 3, 5, 4)], Some(1)),
-        ("a longer log that ends in an earlier term", vec![survivor(1, 1, 9, 4)], None),
-        ("two have more", vec![survivor(1, 2, 8, 8), survivor(2, 2, 9, 4)], Some(2)),
-    ] {
-        let best = newer_survivor(LogId::new(Term(2), LogIndex(7)), &others);
-        assert_eq!(best.map(|best| best.node.0), expected, "{case}");
-    }
-}
-
-#[test]
-fn a_restore_is_ruled_out_by_a_node_with_data_of_a_cluster_that_has_or_had_a_member_at_its_address() {
-    let (all, without_own) = ([1, 2, 3], [1, 2]);
-    for (case, others, was_member, expected) in [
-        ("a leader", vec![other(2, Some(2), &all), other(1, Some(2), &all)], false, Some(2)),
-        ("a survivor without a leader", vec![other(1, None, &all)], false, Some(1)),
-        ("the member was removed since the backup", vec![other(1, None, &without_own)], true, Some(1)),
-        ("a drill", vec![other(1, Some(1), &without_own)], false, None),
-        ("an emptied node", vec![NodeStatus { last_index: 0, ..other(1, None, &all) }], true, None),
-    ] {
-        let found = original(&others, was_member, |address| address == "host-3");
-        assert_eq!(found.map(|found| found.node.0), expected, "{case}");
-    }
-}
-
-#[test]
-fn only_a_drill_goes_on_beside_a_node_that_cannot_be_asked() {
-    for (case, intent, is_listed, expected) in [
-        ("a recovery", Intent::Recovery, false, true),
-        ("a restore at a member's address", Intent::Restore { was_member: true }, false, true),
-        ("a restore of a node that was added after the backup", Intent::Restore { was_member: false }, true, true),
-        ("a drill", Intent::Restore { was_member: false }, false, false),
-    ] {
-        assert_eq!(must_be_asked(intent, is_listed), expected, "{case}");
-    }
 }
 
 #[test]
