@@ -4,7 +4,7 @@ pub(crate) mod members;
 pub(crate) mod peer_changes;
 pub(crate) mod remote_group;
 pub(crate) mod route;
-pub(crate) mod survey;
+pub(crate) mod status;
 pub(crate) mod timekeeper;
 pub(crate) mod verify;
 pub(crate) mod versions;

@@ -17,7 +17,7 @@ use tokio::sync::watch;
 use tokio::time::sleep;
 
 use super::members::settled;
-use super::survey::status_of;
+use super::status::status_of;
 use crate::application::{format, stamp};
 use crate::state::clock::{Clock, Unheard};
 use crate::state::shared::Shared;

@@ -15,7 +15,7 @@ use raft_node_runtime::cluster::route::{LONGEST_PAUSE, Repeat, Router};
 use raft_node_runtime::cluster::verify::{Checksums, against, await_checksum, await_replay, checksum, groups};
 
 use super::members::settled;
-use super::survey::{status_in, status_of};
+use super::status::{status_in, status_of};
 use crate::application::format::Entry;
 use crate::error::ReplicaError;
 use crate::state::checksums::Mode;

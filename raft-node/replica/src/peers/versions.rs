@@ -15,7 +15,7 @@ use tokio::time::{Instant, timeout_at};
 
 use super::members::settled;
 use super::route::catch_up;
-use super::survey::status_of;
+use super::status::status_of;
 use crate::application::format::Entry;
 use crate::error::ReplicaError;
 use crate::state::shared::Shared;

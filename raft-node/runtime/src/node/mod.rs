@@ -9,6 +9,7 @@ pub(crate) mod launch;
 pub(crate) mod node_builder;
 pub(crate) mod recover;
 mod refound;
+pub(crate) mod renumber;
 pub(crate) mod restore;
 mod scrub;
 pub(crate) mod serving;

@@ -1,7 +1,5 @@
 //! Beginning again from one node when a majority of the others is lost for good: what is on its disk, and the write that makes it the only voter.
 
-pub(super) mod raised;
-
 use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -18,6 +16,7 @@ use raft_node_api::{MemberInfo, StateMachine};
 use raft_storage::{Storage, StorageError, StorageReader as _, Store};
 
 use super::builder::{Builder, blocking};
+use super::renumber;
 use super::shortfall::{self, Files, IfGap, Shortfall};
 use super::survey::Surveyor;
 use crate::base::error::StartError;
@@ -49,7 +48,7 @@ pub struct Survivor {
     storage: Store,
     status: Status,
     write: Write,
-    snapshots: Option<Arc<Directory>>,
+    pub(super) snapshots: Option<Arc<Directory>>,
     data_dir: PathBuf,
     /// With the present founding id, and the one that `write` has.
     founding: Record,
@@ -235,9 +234,9 @@ impl Survivor {
 /// A stopped node that has been made the only voter. Its data directory is still locked.
 #[derive(Debug)]
 pub struct Alone {
-    survivor: Survivor,
+    pub(super) survivor: Survivor,
     /// The last entry of the log, and the new membership.
-    end: SnapshotMeta,
+    pub(super) end: SnapshotMeta,
 }
 
 impl Alone {
@@ -273,7 +272,7 @@ impl Alone {
     }
 
     /// For when the index turns out to stay.
-    fn leap_term(self) -> Result<(), StorageError> {
+    pub(super) fn leap_term(self) -> Result<(), StorageError> {
         let Some(hard_state) = self.survivor.leapt_term(Raise::Keep) else { return Ok(()) };
         self.write(Some(hard_state), None)
     }
@@ -304,7 +303,7 @@ impl<M: StateMachine> Builder<M> {
     /// move it away to do without it.
     pub fn survivor(self) -> Result<Survivor, StartError> {
         let (survivor, machine) = self.survivor_in(Occasion::Recovery(IfGap::Refuse))?;
-        let finish = Finish(Mutex::new(Box::new(move |alone| raised::raise_index(alone, machine))));
+        let finish = Finish(Mutex::new(Box::new(move |alone| renumber::raise_index(alone, machine))));
         Ok(Survivor { finish: Some(finish), ..survivor })
     }
 

@@ -12,7 +12,8 @@ use raft_storage::{Identity, RecoveredLog, Storage, Store};
 
 use super::backup::{Backup, FIRST_ENTRY, newest};
 use super::builder::{Builder, blocking};
-use super::recover::{Occasion, raised};
+use super::recover::Occasion;
+use super::renumber;
 use crate::base::error::{SnapshotFileError, StartError};
 use crate::base::raise::{self, Raise};
 use crate::base::threads::pipe::pipe;
@@ -118,12 +119,12 @@ impl<M: StateMachine> Builder<M> {
         };
         let mut start = start_after(last, raise, membership);
         let snapshot = store(&start)?;
-        if !raised::takes_index(&mut self.machine, &start, &snapshot)? {
+        if !renumber::takes_index(&mut self.machine, &start, &snapshot)? {
             snapshots.discard(&snapshot);
             start = start_after(last, Raise::Keep, start.membership);
-            let restored = raised::restore(&mut self.machine, &start, &store(&start)?)?;
+            let restored = renumber::restore(&mut self.machine, &start, &store(&start)?)?;
             restored.map_err(|error| StartError::Restore(Box::new(error)))?;
-            raised::warn_of_kept_index();
+            renumber::warn_of_kept_index();
         }
         drop(snapshots);
         self.begin_alone(&start)?;

@@ -14,7 +14,7 @@ use raft_node_api::facts::Facts;
 use raft_node_runtime::cluster::route::{LONGEST_PAUSE, Router};
 use tokio::time::{Instant, sleep, sleep_until};
 
-use crate::peers::survey::status_of;
+use crate::peers::status::status_of;
 use crate::state::clock::{Round, Standing};
 use crate::state::shared::Shared;
 

@@ -10,7 +10,7 @@ use std::path::Path;
 use raft_core::SnapshotMeta;
 use raft_node_api::{Replies, RestoreError, StateMachine};
 
-use super::Alone;
+use super::recover::Alone;
 use crate::base::error::StartError;
 use crate::base::raise::Raise;
 use crate::snapshot::file::{self, FileReader};
