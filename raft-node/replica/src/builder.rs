@@ -125,7 +125,7 @@ impl<A: Replicated> ReplicaBuilder<A> {
     ///
     /// The recovery also writes a snapshot with a far higher index, so that a reader of [changes](Replica::changes_after)
     /// who knows a lost index is told of the gap. If the recovery fails or is interrupted after it has made the node the only
-    /// voter, a start fails with [`StartError::RecoveryUnfinished`] until the recovery has been repeated.
+    /// voter, the next start finishes it.
     ///
     /// # Errors
     /// As there.

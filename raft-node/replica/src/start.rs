@@ -9,7 +9,7 @@ use raft_node_client::Dialler;
 use raft_node_cluster::monitoring::Monitoring;
 use raft_node_runtime::layout::Layout;
 use raft_node_runtime::repair::{Cause, Repair, Repairs};
-use raft_node_runtime::{Backup, Builder, Node, NodeSettings, StartError, Survivor};
+use raft_node_runtime::{Backup, Builder, EmptyNode, Node, NodeSettings, StartError, Survivor};
 use raft_storage::Identity;
 
 use crate::advice::{ForReplica, ForShards};
@@ -153,27 +153,26 @@ impl<A: Replicated> HomeGroup<A> {
     }
 
     pub(crate) fn restore(self, mut node: NodeSettings, backup: &Path) -> Result<Backup, StartError> {
-        let forget_repair = forget_repair(&mut node)?;
-        let (stopped, marker) = self.open_stopped(node)?;
-        let restored = backup::restore(stopped, backup)?;
+        let (machine, marker) = self.open_stopped(&mut node)?;
+        let restored = backup::restore(EmptyNode::new(node, machine), backup)?;
         marker.raise(0);
-        forget_repair().map(|()| restored)
+        Ok(restored)
     }
 
     pub(crate) fn survivor(self, mut node: NodeSettings) -> Result<Survivor, StartError> {
-        let forget_repair = forget_repair(&mut node)?;
-        Ok(self.open_stopped(node)?.0.survivor()?.prepared_by(forget_repair))
+        let (machine, _) = self.open_stopped(&mut node)?;
+        Builder::new(node, machine).survivor()
     }
 
     /// Opens the application for work on the files of a node that does not run.
-    fn open_stopped(self, mut node: NodeSettings) -> Result<(Builder<Machine<A>>, Arc<Marker>), StartError> {
-        normalize_peers(&mut node)?;
+    fn open_stopped(self, node: &mut NodeSettings) -> Result<(Machine<A>, Arc<Marker>), StartError> {
+        identify(node)?;
+        normalize_peers(node)?;
         let owner = self.owner();
         let mut shared = self.settings.shared();
         shared.home = self.shards;
         let machine = Machine::new(State::default(), Arc::new(shared));
-        let (machine, marker) = self.opener.open(machine, node.data_dir()?, owner)?;
-        Ok((Builder::new(node, machine), marker))
+        self.opener.open(machine, node.data_dir()?, owner)
     }
 
     fn owner(&self) -> Owner {
@@ -186,15 +185,6 @@ fn normalize_peers(node: &mut NodeSettings) -> Result<(), StartError> {
         *address = members::checked(*id, address).map_err(StartError::Setting)?;
     }
     Ok(())
-}
-
-/// What gives up a repair that was under way. The next start would set the files aside that the cluster begins from.
-fn forget_repair(
-    node: &mut NodeSettings,
-) -> Result<impl FnOnce() -> Result<(), StartError> + Send + Sync + use<>, StartError> {
-    let Identity { cluster, node: id } = identify(node)?;
-    let dir = node.data_dir()?.to_owned();
-    Ok(move || Repair::forget(&dir, &cluster, id).map_err(|source| StartError::data_dir(&dir, source)))
 }
 
 /// Starts the monitoring of a `node` if there is an `address` for its metrics.

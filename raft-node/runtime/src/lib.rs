@@ -61,11 +61,11 @@ pub use node::backup::Backup;
 pub use node::backup::directory::{back_up, back_up_group};
 pub use node::builder::Builder;
 pub use node::node_builder::NodeBuilder;
-pub use node::recover::Survivor;
 pub use node::serving::LaunchedNode;
 pub use node::settings::{NodeSettings, ScrubPass};
 pub use node::shortfall::Shortfall;
 pub use node::stopped::StoredLog;
+pub use node::survivor::Survivor;
 pub use node_handle::Node;
 pub use node_handle::group_options::GroupOptions;
 pub use peers::status::{Refusal, Standing};
@@ -83,7 +83,7 @@ pub use base::defaults::{INFLIGHT_BYTES, suited};
 #[doc(hidden)]
 pub use base::files::reserve::Reserve;
 #[doc(hidden)]
-pub use base::files::{disk, layout, recovery_mark, small_file};
+pub use base::files::{disk, layout, small_file};
 #[doc(hidden)]
 pub use base::logging::{audit, request_log};
 #[doc(hidden)]
@@ -95,9 +95,12 @@ pub use node::backup::serving as backups;
 #[doc(hidden)]
 pub use node::backup::{NewBackup, open_backup, open_newest_snapshot, read_state, write_backup, write_state};
 #[doc(hidden)]
-pub use node::restore::members_in_backup;
-#[doc(hidden)]
-pub use node::survey::Surveyor;
+pub use node::{
+    recover::StoppedNode,
+    renumber::Renumbering,
+    restore::{EmptyNode, members_in_backup},
+    survey::Surveyor,
+};
 #[doc(hidden)]
 pub use peers::address::is_same_address;
 #[doc(hidden)]

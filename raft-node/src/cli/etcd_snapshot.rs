@@ -7,7 +7,7 @@ use raft_node::Backup;
 use raft_node::config::NodeConfig;
 use raft_node_etcd::files::Database;
 use raft_node_kv::commands;
-use raft_node_runtime::Raise;
+use raft_node_runtime::{EmptyNode, Raise};
 
 use crate::daemon::stopped;
 
@@ -18,8 +18,8 @@ pub(super) fn restore(config: &NodeConfig, file: &Path, raise: Raise) -> Result<
     database.raise(raise).with_context(unusable)?;
     let store = stopped::store(config)?;
     let stored = store.monitor().progress();
-    let restored =
-        stopped::node(config, store).restore_state(raise, |out| database.write_state(commands::new_cluster_id(), out));
+    let node = EmptyNode::new(stopped::settings(config), store);
+    let restored = node.restore_state(raise, |out| database.write_state(commands::new_cluster_id(), out));
     let last = restored.map_err(|error| stopped::explain(config, error))?;
     Ok((Backup { last, bytes: file.metadata()?.len(), may_be_stale: false }, *stored.borrow()))
 }

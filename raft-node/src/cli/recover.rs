@@ -1,40 +1,38 @@
 //! `raft-node recover`: one node goes on alone when a majority of the others is lost for good.
 
-use anyhow::{Context as _, Result, bail};
+use anyhow::{Result, bail};
 use raft_core::{EntryKind, LogIndex, NodeId, Status};
-use raft_node::{Shortfall, Survivor};
+use raft_node::kv::KvStore;
+use raft_node::{Shortfall, StartError};
 use raft_node_kv::auth::{AuthChange, Caller};
 use raft_node_kv::commands::{Command, Phase, Progress};
 use raft_node_kv::{auth, commands};
-use raft_node_runtime::layout;
-use raft_node_runtime::repair::Repair;
-use raft_storage::{Engine, StorageError};
+use raft_node_runtime::StoppedNode;
+use raft_node_runtime::startup::{LogState, Marker, Stored};
 use serde_json::json;
 
 use super::{Done, RecoverArgs, offline, output};
-use crate::daemon::{check_recovery, stopped, survivor};
+use crate::daemon::{recovery, stopped};
 
 pub(super) fn run(args: &RecoverArgs) -> Result<Done> {
     offline::prepare(&args.node)?;
     let config = offline::config_with_data(&args.node, ["ReplicaBuilder::survivor", "ShardsBuilder::survivor_async"])?;
     let (id, dir) = (config.id, config.data_dir.display().to_string());
-    if Engine::found_in(config.data_dir.join(layout::LOG)).is_none() {
+    let found_on_disk = Stored::read(&config.data_dir);
+    if found_on_disk.log == LogState::Missing {
         bail!("there is no log of a node in {dir}");
     }
     if args.force {
         stopped::roll_back_copy(&config)?;
     }
-    let store = stopped::store(&config)?;
-    let stored = store.monitor().progress();
-    let survivor =
-        stopped::node(&config, store).survivor_despite_gap().map_err(|error| stopped::explain(&config, error))?;
+    let survivor = stopped::node(&config)?;
     let status = survivor.status().clone();
     if status.last_log.index == LogIndex::ZERO {
         bail!("node {id} remembers nothing in {dir}: there is nothing to begin with");
     }
-    let stored = *stored.borrow();
+    let stored = *survivor.machine.monitor().progress().borrow();
     let Switches { has_history, is_upgraded } =
-        switches(&stored, &survivor).map_err(|error| stopped::explain(&config, error.into()))?;
+        switches(&stored, &survivor).map_err(|error| stopped::explain(&config, error))?;
     if args.disable_auth && !(has_history && is_upgraded) {
         bail!("node {id} has no users, and authentication is off: leave out --disable-auth");
     }
@@ -42,12 +40,10 @@ pub(super) fn run(args: &RecoverArgs) -> Result<Done> {
     let shortfall = survivor.shortfall();
     let is_bumped = args.bump.by.is_some_and(|by| by > 0);
     let loses_learners = args.force && !lost(&status).is_empty();
-    let is_needed = !is_alone || loses_learners || is_bumped || args.disable_auth || survivor::is_interrupted(&config);
+    let is_interrupted = found_on_disk.has(Marker::Recovering);
+    let is_needed = !is_alone || loses_learners || is_bumped || args.disable_auth || is_interrupted;
     let mut revision = None;
     if args.force {
-        check_recovery(&config, &survivor, args.others.assume_lost)?;
-        Repair::forget(&config.data_dir, &config.cluster, id)
-            .context("cannot give up the repair that was under way")?;
         let mut commands = Vec::new();
         if is_needed && is_upgraded {
             commands.push(commands::encode(&Command::SetClusterId { cluster_id: commands::new_cluster_id() }));
@@ -59,7 +55,7 @@ pub(super) fn run(args: &RecoverArgs) -> Result<Done> {
             commands = commands.iter().map(|command| auth::wrap(&Caller::Node, command)).collect();
         }
         // The directory of a lone node may be a copy from earlier, so it gets a new founding id and revision, too.
-        revision = Some(survivor::recover(survivor, &config, &commands, args.bump.raise())?);
+        revision = Some(recovery::recover(&config, survivor, args.others.assume_lost, &commands, args.bump.raise())?);
         if args.disable_auth {
             record_disabled_auth();
         }
@@ -102,7 +98,7 @@ struct Switches {
     is_upgraded: bool,
 }
 
-fn switches(stored: &Progress, survivor: &Survivor) -> Result<Switches, StorageError> {
+fn switches(stored: &Progress, survivor: &StoppedNode<KvStore>) -> Result<Switches, StartError> {
     let mut found = Switches { has_history: stored.phase == Phase::On, is_upgraded: stored.upgrade == Phase::On };
     for entries in survivor.unapplied() {
         for entry in entries?.iter().filter(|entry| entry.kind == EntryKind::Command) {

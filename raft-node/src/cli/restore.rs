@@ -3,19 +3,19 @@
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::Path;
 
-use anyhow::{Context as _, Result};
+use anyhow::Result;
 use raft_core::Membership;
 use raft_node::Backup;
 use raft_node::config::NodeConfig;
 use raft_node_kv::commands::{Phase, new_cluster_id};
 use raft_node_kv::convert_snapshot;
-use raft_node_runtime::Raise;
-use raft_node_runtime::repair::Repair;
+use raft_node_runtime::{EmptyNode, Raise};
 use serde_json::json;
 
 use super::progress::{Progress, SNAPSHOT};
 use super::{BackupArgs, Done, RestoreArgs, etcd_snapshot, offline, output};
-use crate::daemon::{check_restore, refuse_etcd_data, stopped};
+use crate::daemon::recovery::check_restore;
+use crate::daemon::{refuse_etcd_data, stopped};
 
 pub(super) fn run(RestoreArgs { backup: args, engine, bump, others }: &RestoreArgs) -> Result<Done> {
     offline::prepare(&args.node)?;
@@ -34,7 +34,6 @@ pub(super) fn run(RestoreArgs { backup: args, engine, bump, others }: &RestoreAr
         }
         restore_native(&config, &args.file, bump.raise())
     })?;
-    Repair::forget(&config.data_dir, &config.cluster, id).context("cannot give up the repair that was under way")?;
     // Without history, the revision of a key is the index of its last change.
     let revision = if stored.phase == Phase::On { stored.revision } else { stored.index.cast_signed() };
     let next =
@@ -57,8 +56,8 @@ fn restore_native(
     let stored = store.monitor().progress();
     // The node's first snapshot has the new id and revision. So no start, and no node that joins, sees the old ones.
     let cluster_id = new_cluster_id();
-    let restored = stopped::node(config, store)
-        .restore_with(file, raise, |data, out| convert_snapshot(data, out, cluster_id, raise));
+    let restored = EmptyNode::new(stopped::settings(config), store)
+        .restore_backup(file, raise, |data, out| convert_snapshot(data, out, cluster_id, raise));
     let backup = restored.map_err(|error| stopped::explain(config, error))?;
     Ok((backup, *stored.borrow()))
 }

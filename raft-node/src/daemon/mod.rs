@@ -23,10 +23,9 @@ pub(crate) mod stopped;
 
 mod damage;
 mod drop_in;
-mod recovery;
+pub(crate) mod recovery;
 mod repair;
 mod secret_peers;
-pub(crate) mod survivor;
 
 mod services;
 
@@ -36,5 +35,4 @@ pub(crate) mod bootstrap;
 
 pub(crate) use errors::told;
 pub(crate) use node::{check, refuse_etcd_data, refuse_replica, run};
-pub(crate) use recovery::{check_recovery, check_restore};
 pub(crate) use repair::End;

@@ -15,6 +15,7 @@ use raft_node_kv::commands::Phase;
 use raft_node_kv::service::{Bootstrap, KvService, Rules};
 use raft_node_runtime::NodeSettings;
 use raft_node_runtime::repair::{Repair, Repairs};
+use raft_node_runtime::startup::{Marker, Stored};
 use raft_storage::Identity;
 use tokio::sync::{oneshot, watch};
 
@@ -24,7 +25,7 @@ use super::drop_in::InPlaceOfEtcd;
 use super::repair::{self, End};
 use super::services::{self, Services};
 use super::signals::Signals;
-use super::{advice, damage, layout, new_cluster, secret_peers, survivor};
+use super::{advice, damage, layout, new_cluster, recovery, secret_peers};
 
 const START_A_REPLICA: &str = "its own program calls `ReplicaBuilder::start` or `ShardsBuilder::start`";
 
@@ -189,7 +190,9 @@ async fn open_store(config: &NodeConfig) -> Result<KvStore> {
     let config = config.clone();
     let open = move || {
         layout::prepare(&config.data_dir)?;
-        survivor::finish_interrupted(&config)?;
+        if Stored::read(&config.data_dir).has(Marker::Recovering) {
+            recovery::finish_interrupted(&config)?;
+        }
         Ok(KvStore::open(config.data_dir.join(layout::KV), &identity, &config.kv)?)
     };
     let (opened, store) = oneshot::channel();

@@ -1,21 +1,47 @@
-//! Has the runtime ask the other nodes before a recovery or a restore, with the program's settings and certificates.
+//! Disaster recovery of the server, for `raft-node recover` and `--force-new-cluster`. The steps are the runtime's.
 
+use anyhow::{Context as _, Result};
+use bytes::Bytes;
 use raft_core::Membership;
 use raft_node::config::NodeConfig;
-use raft_node::{Conflict, Survivor};
+use raft_node::kv::KvStore;
+use raft_node::{Conflict, StartError};
 use raft_node_client::Dialler;
-use raft_node_runtime::Surveyor;
+use raft_node_runtime::{Raise, StoppedNode, Surveyor};
 
-use super::advice;
 use super::certificates::Certificates;
 use super::errors::told;
+use super::{advice, stopped};
 
-/// See [`Surveyor::check_recovery`] and [`Surveyor::assumes_lost`].
-pub(crate) fn check_recovery(config: &NodeConfig, survivor: &Survivor, assumes_lost: bool) -> Result<(), Conflict> {
-    surveyor(config, assumes_lost).check_recovery(survivor.status(), survivor.founding().id())
+/// Asks the other nodes, and makes the `node` the only voter. Returns its new revision.
+///
+/// The `commands` are logged and applied here, because a node answers stale reads before it has applied its log.
+pub(crate) fn recover(
+    config: &NodeConfig,
+    node: StoppedNode<KvStore>,
+    assumes_lost: bool,
+    commands: &[Bytes],
+    raise: Raise,
+) -> Result<i64> {
+    surveyor(config, assumes_lost).check_recovery(node.status(), node.cluster_id())?;
+    let mut store = match node.recover(commands, raise) {
+        Err(error @ StartError::Storage(_)) => {
+            return Err(error).context("it is not known whether that was written: look again");
+        }
+        recovered => recovered?,
+    };
+    store.flush().context("the node is the only voter now, but its recovery is not finished: repeat the command")?;
+    Ok(store.last_revision())
 }
 
-/// See [`Surveyor::check_restore`] and [`Surveyor::assumes_lost`].
+/// See [`StoppedNode::finish_interrupted`].
+pub(super) fn finish_interrupted(config: &NodeConfig) -> Result<()> {
+    let store = stopped::store(config)?;
+    let finished = StoppedNode::finish_interrupted(&mut stopped::settings(config), store, stopped::RENUMBERING);
+    finished.map(drop).map_err(|error| stopped::explain(config, error))
+}
+
+/// See [`Surveyor::check_restore`].
 pub(crate) fn check_restore(config: &NodeConfig, in_backup: &Membership, assumes_lost: bool) -> Result<(), Conflict> {
     surveyor(config, assumes_lost).check_restore(in_backup)
 }

@@ -5,14 +5,18 @@ use std::path::Path;
 
 use anyhow::Result;
 use raft_core::NodeId;
+use raft_node::StartError;
 use raft_node::config::NodeConfig;
 use raft_node::kv::{KvError, KvIdentity, KvStore};
-use raft_node::{Builder, Raft, StartError};
-use raft_storage::{Engine, StorageError, Store, StoreOptions, roll_back_manifest};
+use raft_node_runtime::{NodeSettings, Renumbering, StoppedNode};
+use raft_storage::{Engine, Identity, StorageError, Store, roll_back_manifest};
 use rustix::process::{FlockType, fcntl_getlk};
 
 use super::layout;
 use super::remedy;
+
+/// The store raises its index and its revision without a copy of its data.
+pub(crate) const RENUMBERING: Renumbering<KvStore> = Renumbering::InPlace(KvStore::skip_to);
 
 /// Whether another process has the store in this data directory open.
 pub(crate) fn is_running(data_dir: &Path) -> bool {
@@ -43,15 +47,24 @@ pub(crate) fn roll_back_copy(config: &NodeConfig) -> Result<()> {
     rolled_back.map(drop).map_err(|error| explain(config, error.into()))
 }
 
-/// A builder with the settings with which the node would be started, except for those of the network.
-pub(crate) fn node(config: &NodeConfig, store: KvStore) -> Builder<KvStore> {
-    let NodeConfig { id, cluster, data_dir, peers, raft, engine, .. } = config.clone();
-    let mut storage = StoreOptions::default();
+/// Opens the store and the log of a node that is stopped.
+pub(crate) fn node(config: &NodeConfig) -> Result<StoppedNode<KvStore>> {
+    StoppedNode::open(&mut settings(config), store(config)?, RENUMBERING).map_err(|error| explain(config, error))
+}
+
+/// The settings with which the node would be started, except for those of the network.
+pub(crate) fn settings(config: &NodeConfig) -> NodeSettings {
+    let raft = config.raft.clone();
+    let mut settings = NodeSettings::default();
+    settings.identity = Some(Identity::new(&config.cluster, config.id));
+    settings.data_dir = Some(config.data_dir.clone());
+    settings.peers.clone_from(&config.peers);
     // The engine on the disk counts: `serve --engine` may have chosen another one than the file.
-    storage.engine = Engine::found_in(data_dir.join(layout::LOG)).or(engine);
-    let builder = Raft::builder(store).identity(id, cluster).data_dir(data_dir).peers(peers).storage_options(storage);
-    // The program asks the other nodes itself, before it makes or changes any file.
-    builder.force(true).tune(move |config| *config = raft)
+    settings.storage.engine = Engine::found_in(config.data_dir.join(layout::LOG)).or(config.engine);
+    // The server asks the other nodes itself, before it makes or changes any file.
+    settings.is_forced = true;
+    settings.change_home(|home| home.tune(move |config| *config = raft));
+    settings
 }
 
 /// Adds to the error what has to be done, if the node runs or its data are damaged.

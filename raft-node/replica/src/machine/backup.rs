@@ -5,7 +5,7 @@ use std::io::{self, Read, Write};
 use std::path::Path;
 
 use raft_node_api::RestoreError;
-use raft_node_runtime::{Backup, Builder, Raise, StartError};
+use raft_node_runtime::{Backup, EmptyNode, Raise, StartError};
 
 use super::{Failure, Machine};
 use crate::application::replicated::Application;
@@ -25,7 +25,7 @@ fn lack<A: Application>(mut head: &[u8]) -> io::Result<Option<String>> {
 }
 
 /// A program that is too old for the backup is refused before the directory gets a log.
-pub(crate) fn restore<A: Application>(node: Builder<Machine<A>>, backup: &Path) -> Result<Backup, StartError> {
+pub(crate) fn restore<A: Application>(node: EmptyNode<Machine<A>>, backup: &Path) -> Result<Backup, StartError> {
     let lacking = OnceCell::new();
     let copy = |data: &mut dyn Read, out: &mut dyn Write| {
         let mut head = Vec::new();
@@ -38,7 +38,7 @@ pub(crate) fn restore<A: Application>(node: Builder<Machine<A>>, backup: &Path) 
         io::copy(data, out).map(drop)
     };
     // A reader of changes may know an index that is lost. Below the raised index it learns that it has missed changes.
-    let error = match node.restore_with(backup, Raise::as_of_now(), copy) {
+    let error = match node.restore_backup(backup, Raise::as_of_now(), copy) {
         Ok(restored) => return Ok(restored),
         Err(error) => error,
     };

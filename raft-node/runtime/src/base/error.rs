@@ -91,13 +91,14 @@ pub enum StartError {
     /// A recovery or a restore is refused, because of what another node has answered.
     #[error(transparent)]
     Conflict(#[from] Conflict),
-    /// The recovery of a `Replica` has failed after it had made the node the only voter, for lack of space, say.
+    /// A recovery has failed after it had made the node the only voter, for lack of space, say.
     #[error(
         "the node is the only voter now, but its recovery is not finished: {0}. The node has all its data: remove the \
-         cause, and repeat the recovery"
+         cause, and start the node or repeat the recovery"
     )]
     RecoveryFailed(Box<StartError>),
-    /// A recovery has failed or was interrupted, so new entries could get the indexes of lost ones.
+    /// A recovery has failed or was interrupted, so new entries could get the indexes of lost ones. A start finishes it,
+    /// unless the node has no home group, or has a storage of the user's.
     #[error("the recovery of this node is not finished: repeat the recovery, and then start the node")]
     RecoveryUnfinished,
     /// Clients were to be served with a transport of the user's: they are accepted by the built-in transport only.

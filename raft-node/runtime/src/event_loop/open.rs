@@ -27,7 +27,7 @@ use super::ports::GroupState;
 use super::seed;
 use crate::base::advice::Advice;
 use crate::base::error::{GroupError, SnapshotFileError, StartError};
-use crate::base::files::{layout, recovery_mark};
+use crate::base::files::layout;
 use crate::base::metrics::timings::{Probe, Pulse};
 use crate::base::metrics::{Metrics, SnapshotMetrics};
 use crate::base::requests::request::{Life, Stopped};
@@ -227,7 +227,6 @@ pub(crate) fn open<M: StateMachine>(
         warn_of_unreachable(tools.id, life.group, &pinned, &addresses);
     }
     let founders = member::founders(&pinned, &addresses);
-    check_recovery(tools, life.group, &log, &founders)?;
     let directory = open_settled(tools, life.group, &log)?;
     let wanted = Wanted::at_start(tools.id, &log, &founders);
     let restored = restore(&mut machine, &log, directory.as_deref(), wanted, &tools.call_off)?;
@@ -346,18 +345,6 @@ fn tidy(directory: Option<&Directory>, log: &RecoveredLog, applied: LogIndex) {
 fn last_membership<'a>(log: &'a RecoveredLog, founders: &'a Membership) -> &'a Membership {
     let changed = log.changes.last().map(|(_, membership)| membership);
     changed.or(log.membership.as_ref()).unwrap_or(founders)
-}
-
-/// Refuses a home group that a recovery has made the only member, perhaps without raising the log's index.
-fn check_recovery(tools: &Tools, group: GroupId, log: &RecoveredLog, founders: &Membership) -> Result<(), StartError> {
-    let is_marked = |dir: &&Path| group == GroupId::FIRST && recovery_mark::is_marked(dir);
-    let Some(dir) = tools.data_dir.as_deref().filter(is_marked) else { return Ok(()) };
-    let membership = last_membership(log, founders);
-    if membership.voters() == [tools.id] && !membership.is_joint() && membership.learners().is_empty() {
-        return Err(StartError::RecoveryUnfinished);
-    }
-    tracing::warn!("a recovery was interrupted before it took effect, so this node is a member as before");
-    recovery_mark::unmark(dir).map_err(|error| StartError::data_dir(dir, error))
 }
 
 /// Refuses a machine that has kept its state when its group was vacated. The core would take that for a lost log.

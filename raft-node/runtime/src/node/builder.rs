@@ -1,6 +1,6 @@
 //! Describing a [`Node`] whose home group is its only group.
 
-use raft_core::{Config, NodeId};
+use raft_core::NodeId;
 use raft_net::{ClientConnection, Inbound, Transport};
 use raft_node_api::StateMachine;
 use raft_storage::Storage;
@@ -10,7 +10,6 @@ use super::home;
 use super::launch::{self, ClientService};
 use super::setters::node_setters;
 use super::settings::NodeSettings;
-use super::survey::Surveyor;
 use crate::base::error::StartError;
 use crate::handle::Raft;
 use crate::node_handle::Node;
@@ -71,7 +70,7 @@ impl<M: StateMachine> Builder<M> {
     /// Nothing is left running. The message says what to mend.
     pub async fn start(mut self) -> Result<Raft, StartError> {
         self.node.name_initial_members();
-        self.node.start(Some(home::opener(self.machine)), self.clients).await.map(home_of)
+        self.node.start(Some(Box::new(self.machine)), self.clients).await.map(home_of)
     }
 
     /// Starts the node with another storage and another transport, which delivers to `network`.
@@ -126,23 +125,6 @@ impl<M: StateMachine> Builder<M> {
         let home = Some(home::opener(self.machine));
         let (prepared, begin) = self.node.with_parts(home, self.clients.as_ref(), storage, transport, network)?;
         launch::launch_here(prepared, begin).await.map(home_of)
-    }
-
-    /// Who asks the other nodes before a recovery or a restore. `None` if that is forced.
-    pub(super) fn surveyor(&mut self) -> Result<Option<Surveyor>, StartError> {
-        if self.node.is_forced {
-            return Ok(None);
-        }
-        let Config { id, election_timeout, .. } = self.node.home_config()?;
-        Ok(Some(Surveyor {
-            id,
-            peers: self.node.peers.clone(),
-            listen: self.node.listen,
-            election_timeout,
-            dialler: self.node.dialler().map_err(|_| "the builder has no certificate".to_owned()),
-            assumes_lost: false,
-            advice: self.node.advice,
-        }))
     }
 }
 

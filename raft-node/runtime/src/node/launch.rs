@@ -75,6 +75,12 @@ impl NodeSettings {
         Ok(Site { id, configured, info, data_dir, applier_threads, timings, snapshot_rate, advice: self.advice })
     }
 
+    /// The transport checks this too, but only after files have changed.
+    pub(super) fn check_certificate(&self) -> Result<(), StartError> {
+        let owner = self.identity()?;
+        Ok(self.tls()?.expect_node(&owner.cluster, owner.node).map_err(NetError::from)?)
+    }
+
     /// Prepares a node with a log on the disk, and QUIC. `join` is whether its home group is to join a cluster, if it has
     /// one. A node with `forwarding` gets connections of its own to the others.
     pub(crate) fn quic(
@@ -87,8 +93,7 @@ impl NodeSettings {
         let data_dir = self.data_dir()?.to_owned();
         let listen = self.listen.ok_or(StartError::Missing("listen"))?;
         let tls = self.tls()?.clone();
-        // The transport checks this too, but only after the directory has been given to its owner.
-        tls.expect_node(&owner.cluster, owner.node).map_err(NetError::from)?;
+        self.check_certificate()?;
         let NodeSettings { listen_at_each, net: settings, renewed_tls, storage: options, peers: elsewhere, .. } = self;
         let id = site.id;
         let about = if site.info == MemberInfo::default() { Bytes::new() } else { site.info.encode() };
@@ -163,7 +168,7 @@ impl NodeSettings {
     /// Prepares a node with a storage and a transport of the user's.
     pub(crate) fn with<S, T>(
         self,
-        storage: S,
+        mut storage: S,
         transport: T,
         network: mpsc::Receiver<Inbound>,
     ) -> Result<Prepared<S, T>, StartError>
@@ -171,8 +176,17 @@ impl NodeSettings {
         S: Storage,
         T: Send + 'static,
     {
-        let open = move || Ok(Parts::of(storage, transport, network));
-        Ok((self.site()?, Box::new(open)))
+        let site = self.site()?;
+        let (id, data_dir) = (site.id, self.data_dir);
+        let open = move || {
+            // The other markers concern only the built-in storage and transport.
+            if let Some(dir) = data_dir.filter(|dir| Stored::read(dir).has(Marker::Recovering)) {
+                let log = LogState::read(&mut storage, id)?;
+                carry_out_plan(&dir, &Stored { log, ..Stored::default() }.with(Marker::Recovering), false)?;
+            }
+            Ok(Parts::of(storage, transport, network))
+        };
+        Ok((site, Box::new(open)))
     }
 }
 

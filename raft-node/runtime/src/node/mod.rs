@@ -19,3 +19,4 @@ pub(crate) mod shortfall;
 mod start;
 pub(crate) mod stopped;
 pub(crate) mod survey;
+pub(crate) mod survivor;

@@ -8,10 +8,10 @@ use raft_node_api::StateMachine;
 use raft_storage::Storage;
 use tokio::sync::mpsc;
 
-use super::home::{self, OpenMachine};
 use super::launch::{self, ClientService};
 use super::setters::node_setters;
 use super::settings::NodeSettings;
+use super::start::HomeMachine;
 use crate::base::error::StartError;
 use crate::node_handle::Node;
 use crate::node_handle::group_options::GroupOptions;
@@ -20,7 +20,7 @@ use crate::node_handle::group_options::GroupOptions;
 #[must_use = "a builder does nothing until it is started"]
 pub struct NodeBuilder {
     node: NodeSettings,
-    home: Option<OpenMachine>,
+    home: Option<Box<dyn HomeMachine>>,
     clients: Option<ClientService>,
 }
 
@@ -62,7 +62,7 @@ impl NodeBuilder {
     ///
     /// The home group does not [sleep](GroupOptions::quiesce). Give all nodes a home group, or none.
     pub fn home_group<M: StateMachine>(mut self, machine: M, options: GroupOptions) -> Self {
-        self.home = Some(home::opener(machine));
+        self.home = Some(Box::new(machine));
         self.node.home = options;
         self
     }
@@ -126,7 +126,8 @@ impl NodeBuilder {
         transport: T,
         network: mpsc::Receiver<Inbound>,
     ) -> Result<Node, StartError> {
-        let (prepared, begin) = self.node.with_parts(self.home, self.clients.as_ref(), storage, transport, network)?;
+        let home = self.home.map(HomeMachine::into_opener);
+        let (prepared, begin) = self.node.with_parts(home, self.clients.as_ref(), storage, transport, network)?;
         launch::launch(prepared, begin, None).await.map(|(node, _)| node)
     }
 
@@ -148,7 +149,8 @@ impl NodeBuilder {
         transport: T,
         network: mpsc::Receiver<Inbound>,
     ) -> Result<Node, StartError> {
-        let (prepared, begin) = self.node.with_parts(self.home, self.clients.as_ref(), storage, transport, network)?;
+        let home = self.home.map(HomeMachine::into_opener);
+        let (prepared, begin) = self.node.with_parts(home, self.clients.as_ref(), storage, transport, network)?;
         launch::launch_here(prepared, begin).await
     }
 }

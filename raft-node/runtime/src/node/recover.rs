@@ -1,26 +1,33 @@
-//! Beginning again from one node when a majority of the others is lost for good: what is on its disk, and the write that makes it the only voter.
+//! Disaster recovery: a stopped node becomes the only voter, after its quorum is lost for good.
+//!
+//! Once the [survey](crate::startup::survey) has allowed it, a recovery takes these durable steps:
+//!
+//! 1. `RECOVERING` is written.
+//! 2. One write of the log makes the node the only voter, with a raised term and a new cluster UUID.
+//! 3. The state machine gets the rest of the log. Not earlier, because those entries may not have been committed.
+//! 4. The state machine, and then the log, [skip to a raised index](super::renumber).
+//! 5. `RECOVERING` is deleted.
+//!
+//! A crash before step 2 leaves the node a member as before. After a later one, the next start repeats all steps.
 
 use std::io;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::SystemTime;
 
 use bytes::Bytes;
-use parking_lot::Mutex;
 use raft_core::{
     Entries, EntryKind, GroupId, HardState, Instant, LogId, LogIndex, Membership, Raft as Core, Segment, SnapshotMeta,
     Status, Term, Write, WriteSeq,
 };
-use raft_net::founding::{FoundingId, Stated};
+use raft_net::founding::FoundingId;
 use raft_node_api::{MemberInfo, StateMachine};
-use raft_storage::{Storage, StorageError, StorageReader as _, Store};
+use raft_storage::{Identity, Storage, StorageError, StorageReader as _, Store};
 
-use super::builder::{Builder, blocking};
-use super::renumber;
+use super::renumber::{self, Renumbering, machine_failed};
+use super::settings::NodeSettings;
 use super::shortfall::{self, Files, IfGap, Shortfall};
-use super::survey::Surveyor;
 use crate::base::error::StartError;
-use crate::base::files::recovery_mark;
 use crate::base::raise::{self, Raise};
 use crate::base::threads::cancel::CallOff;
 use crate::event_loop::open::{self, Wanted};
@@ -28,68 +35,140 @@ use crate::founding::record::Record;
 use crate::founding::rules::{self, Log};
 use crate::peers::beginning::Beginning;
 use crate::peers::member;
+use crate::repair::Repair;
 use crate::snapshot::directory::Directory;
+use crate::startup::{Interrupted, LogState, Marker, Mode, Outcome, Request, Stored, plan};
 use crate::workers::{data_dir, digest_file};
 
 /// Bytes of the log that are read at a time.
 const PIECE: usize = 1 << 20;
 
-/// Why a node is made the only voter.
-#[derive(Clone, Copy)]
-pub(super) enum Occasion<'a> {
-    Recovery(IfGap),
-    /// The state machine has just been restored as of this entry, whose numbers are raised already.
-    Restore(&'a SnapshotMeta),
-}
-
-/// A stopped node that can go on alone. Its data directory is locked, and its state machine is kept, meanwhile. Made by [`Builder::survivor`].
-#[derive(Debug)]
-pub struct Survivor {
-    storage: Store,
-    status: Status,
-    write: Write,
-    pub(super) snapshots: Option<Arc<Directory>>,
+/// A node that does not run, with its log and its state machine open. Its data directory is locked meanwhile.
+///
+/// This is the recovery behind a [`Survivor`](crate::Survivor), for the server, which logs commands with it.
+pub struct StoppedNode<M: StateMachine> {
+    /// The state machine. It has taken over a snapshot if it needs one.
+    pub machine: M,
+    renumbering: Renumbering<M>,
+    owner: Identity,
     data_dir: PathBuf,
-    /// With the present founding id, and the one that `write` has.
-    founding: Record,
+    storage: Store,
+    snapshots: Option<Arc<Directory>>,
+    status: Status,
     shortfall: Option<Shortfall>,
-    /// See [`Alone::skipped_log`].
+    /// The end of the log, if the state machine has to skip there before it applies anything.
     skips_to: Option<SnapshotMeta>,
-    /// `None` if the recovery is forced.
-    surveyor: Option<Surveyor>,
-    preparation: Option<Preparation>,
-    finish: Option<Finish>,
+    /// With the present cluster UUID, and the one that `write` has.
+    founding: Record,
+    /// Makes the node the only voter.
+    write: Write,
 }
 
-/// What [`Survivor::recover`] does with the state machine after its write. The node does not start until that has
-/// succeeded. The lock only makes the survivor `Sync`.
-struct Finish(Mutex<Box<FinishFn>>);
-
-type FinishFn = dyn FnOnce(Alone) -> Result<(), StartError> + Send;
-
-impl std::fmt::Debug for Finish {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("Finish")
+impl<M: StateMachine> StoppedNode<M> {
+    /// Opens the node that has these `settings`.
+    ///
+    /// # Errors
+    /// As for [`Builder::survivor`](crate::Builder::survivor).
+    pub fn open(settings: &mut NodeSettings, machine: M, renumbering: Renumbering<M>) -> Result<Self, StartError> {
+        Self::open_as(settings, machine, renumbering, None)
     }
-}
 
-/// See [`Survivor::prepared_by`].
-struct Preparation(Box<dyn FnOnce() -> Result<(), StartError> + Send + Sync>);
-
-impl std::fmt::Debug for Preparation {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("Preparation")
+    /// Makes a node the only voter whose `machine` has just been restored as of `start`. Its numbers are raised already.
+    pub(super) fn end_restore(settings: &mut NodeSettings, machine: M, start: &SnapshotMeta) -> Result<(), StartError> {
+        Ok(Self::open_as(settings, machine, Renumbering::BySnapshot, Some(start))?.make_only_voter()?)
     }
-}
 
-impl Survivor {
-    /// The status that the node would have if it were started now. Entries after the applied index may have been
-    /// committed or not: nobody can tell.
+    fn open_as(
+        settings: &mut NodeSettings,
+        mut machine: M,
+        renumbering: Renumbering<M>,
+        backup: Option<&SnapshotMeta>,
+    ) -> Result<Self, StartError> {
+        let mut config = settings.home_config()?;
+        let owner = settings.identity()?.clone();
+        let data_dir = settings.data_dir()?.to_owned();
+        let mut storage = data_dir::open_copied_log(&data_dir, &owner, &settings.storage)?;
+        let log = storage.recover(GroupId::FIRST)?;
+        let founders = storage.founders(GroupId::FIRST)?.unwrap_or_default();
+        config.identity = open::identity(&founders, storage.incarnation());
+        let founders = member::founders(&founders, &settings.peers);
+        let snapshots = open::open_directory(Some(&data_dir), GroupId::FIRST, Arc::default())?;
+        let restored =
+            open::restore(&mut machine, &log, snapshots.as_deref(), Wanted::AllThereIs, &CallOff::default())?;
+        let files = Files {
+            log: &log,
+            is_log_short: storage.is_short(),
+            founders: &founders,
+            snapshots: snapshots.as_deref(),
+            applied: machine.applied(),
+            restored: backup.cloned().or(restored),
+            noted: digest_file::stored_applied(&data_dir, storage.incarnation()),
+        };
+        let if_gap = if matches!(renumbering, Renumbering::InPlace(_)) { IfGap::Skip } else { IfGap::Refuse };
+        let shortfall::RecoveryStart { applied, restored, skips_to, shortfall } = files.beginning(if_gap);
+        let recovered = log.into_recovered(founders, applied, restored);
+        let status = Core::new(config.clone(), recovered.clone(), Instant(0))?.status();
+        let known = status.membership.info(config.id);
+        let configured = || settings.peers.get(&config.id).map(|address| MemberInfo::at(address.clone()).encode());
+        let info = if known.is_empty() { configured().unwrap_or_default() } else { known };
+
+        let is_founder = config.identity == 0;
+        let log = Log::new(config.id, storage.incarnation(), is_founder, &status.membership);
+        let stored = Record::read(&data_dir).map_err(|error| StartError::data_dir(&data_dir, error))?;
+        let mut founding = rules::at_start(stored, log);
+        // Other members may be bound to an id that this node does not yet know to be committed.
+        founding.id = founding.id.or(log.id);
+        let next = *founding.next.insert(FoundingId::random());
+        let founder = if is_founder { member::identity_of(log.data_dir) } else { 0 };
+        let (term, beginning) = match backup {
+            Some(_) => (Term(status.current_term.0 + 1), Beginning::RESTORE),
+            None => (raise::term(status.current_term, SystemTime::now()), Beginning::now(false)),
+        };
+        let write = Core::recover_alone(config, recovered, term, member::recovered(&info, founder, next, beginning))?;
+        Ok(StoppedNode {
+            machine,
+            renumbering,
+            owner,
+            data_dir,
+            storage,
+            snapshots,
+            status,
+            shortfall,
+            skips_to,
+            founding,
+            write,
+        })
+    }
+
+    /// Repeats a recovery that was interrupted after it had made the node the only voter. Returns the `machine`, which is
+    /// untouched if there was none.
+    ///
+    /// # Errors
+    /// As for [`open`](Self::open) and [`recover`](Self::recover).
+    pub fn finish_interrupted(
+        settings: &mut NodeSettings,
+        machine: M,
+        renumbering: Renumbering<M>,
+    ) -> Result<M, StartError> {
+        let (dir, owner) = (settings.data_dir()?, settings.identity()?);
+        let mut storage = data_dir::open_copied_log(dir, owner, &settings.storage)?;
+        let mut stored = Stored::read(dir);
+        stored.log = LogState::read(&mut storage, owner.node)?;
+        drop(storage);
+        if !is_unfinished(&stored) {
+            return Ok(machine);
+        }
+        let machine = Self::open(settings, machine, renumbering)?.recover(&[], Raise::as_of_now())?;
+        tracing::warn!("a recovery was interrupted, and is finished now");
+        Ok(machine)
+    }
+
+    /// See [`Survivor::status`](crate::Survivor::status).
     pub fn status(&self) -> &Status {
         &self.status
     }
 
-    /// Whether the node is the only voter already, and has no [`shortfall`](Self::shortfall). Then it can simply be started.
+    /// See [`Survivor::is_alone`](crate::Survivor::is_alone).
     pub fn is_alone(&self) -> bool {
         let Status { id, identity, membership, .. } = &self.status;
         let is_only_voter =
@@ -97,97 +176,58 @@ impl Survivor {
         is_only_voter && self.shortfall.is_none()
     }
 
-    /// What the files lack, if they show that the node had written more than its log has. A copy that was taken while
-    /// the node ran is like that. A recovery goes on with what is there.
+    /// See [`Survivor::shortfall`](crate::Survivor::shortfall).
     pub fn shortfall(&self) -> Option<Shortfall> {
         self.shortfall
     }
 
-    /// What the node states of its founding until it is recovered.
-    #[doc(hidden)]
-    pub fn founding(&self) -> Stated {
-        self.founding.id.into()
+    /// The UUID of the cluster that the node belongs to until it is recovered.
+    pub fn cluster_id(&self) -> Option<FoundingId> {
+        self.founding.id
     }
 
-    /// Has [`recover`](Self::recover) call `prepare` before its write, unless the recovery is refused.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn prepared_by(mut self, prepare: impl FnOnce() -> Result<(), StartError> + Send + Sync + 'static) -> Self {
-        self.preparation = Some(Preparation(Box::new(prepare)));
-        self
+    /// The entries that the state machine has not applied.
+    pub fn unapplied(&self) -> impl Iterator<Item = Result<Entries, StartError>> + use<M> {
+        self.unapplied_up_to(self.status.last_log.index)
     }
 
-    /// Makes this node the only voter. This cannot be undone.
-    ///
-    /// First the builder's peers and the members are asked, with its certificate and network settings, unless the
-    /// recovery is [forced](Builder::force). That blocks the calling thread: for 2 s if a node does not answer, and up to
-    /// ten election timeouts more while the others may elect a leader. A node that is silent counts as lost, and
-    /// one that refuses the handshake does not.
-    ///
-    /// When the node is started the next time, it leads, and its whole log counts as committed. Then others can be
-    /// added. Its term and its index come from the clock, and are above those of the others and of earlier recoveries.
-    ///
-    /// To raise the index, the state machine is given the whole log, and is then restored from a snapshot of itself. So
-    /// the index stays, with a warning, if the machine has no snapshots, or takes its index from their data and not from
-    /// the `meta` of [`restore`](StateMachine::restore).
-    ///
-    /// **What only the others had is lost**, acknowledged or not: see [`raft_core::Raft::recover_alone`]. The node gets a
-    /// new founding id, so it takes nothing from the others any more. Those that find it at a member's address end with
-    /// [`Fatal::RecoveredElsewhere`](crate::Fatal::RecoveredElsewhere), even if they are a majority.
+    fn unapplied_up_to(&self, last: LogIndex) -> impl Iterator<Item = Result<Entries, StartError>> + use<M> {
+        let reader = self.storage.reader();
+        let read = move |first| Ok(reader.entries(GroupId::FIRST, first, last, PIECE)?);
+        renumber::entries_between(GroupId::FIRST, self.status.applied_index, last, read)
+    }
+
+    /// Takes all steps of a recovery, and returns the state machine. The write that makes the node the only voter also logs
+    /// the `commands`. The caller has asked the other nodes.
     ///
     /// # Errors
-    /// [`StartError::Conflict`] if the cluster has a leader, another member has been recovered, a node's log is
-    /// more up to date than this one's, or a node cannot be asked: nothing was changed.
-    /// After [`StartError::Storage`] it is not known whether the write has taken effect: make another [`Survivor`], and
-    /// look. After [`StartError::RecoveryFailed`] or a crash, a start fails with [`StartError::RecoveryUnfinished`] until
-    /// the recovery has been repeated.
-    pub fn recover(mut self) -> Result<(), StartError> {
-        if let Some(surveyor) = &self.surveyor {
-            surveyor.check_recovery(&self.status, self.founding.id)?;
-        }
-        if let Some(Preparation(prepare)) = self.preparation.take() {
-            prepare()?;
-        }
-        let Some(Finish(finish)) = self.finish.take() else { return Ok(self.write()?) };
-        let dir = self.data_dir.clone();
-        let unwritable = |error| StartError::data_dir(&dir, error);
-        recovery_mark::mark(&dir).map_err(unwritable)?;
-        let finished = finish.into_inner()(self.recover_with(&[], Raise::as_of_now())?);
-        let unmarked = finished.and_then(|()| recovery_mark::unmark(&dir).map_err(unwritable));
-        unmarked.map_err(|cause| StartError::RecoveryFailed(Box::new(cause)))
-    }
-
-    /// Like [`recover`](Self::recover), on a thread for blocking work. The recovery goes on if the future is dropped.
-    ///
-    /// # Errors
-    /// As there.
-    pub async fn recover_async(self) -> Result<(), StartError> {
-        blocking(|| self.recover()).await
-    }
-
-    /// The write of [`recover`](Self::recover), which also appends `commands` to the log. The caller asks the other nodes,
-    /// and is about to `raise` the index.
-    ///
-    /// # Errors
-    /// It is not known whether the write has taken effect.
-    #[doc(hidden)]
-    pub fn recover_with(mut self, commands: &[Bytes], raise: Raise) -> Result<Alone, StorageError> {
+    /// As for [`Survivor::recover`](crate::Survivor::recover).
+    pub fn recover(mut self, commands: &[Bytes], raise: Raise) -> Result<M, StartError> {
         self.write.hard_state = self.leapt_term(raise).or(self.write.hard_state);
-        let entries = &mut self.write.entries;
-        if let Some((index, term)) = entries.last_index().zip(entries.last_term()).filter(|_| !commands.is_empty()) {
-            let appended = Segment::pack(index.next(), term, EntryKind::Command, commands)
-                .is_some_and(|segment| entries.push(segment).is_ok());
-            if !appended {
-                return Err(StorageError::engine("append commands", io::Error::other("they do not fit into the log")));
-            }
+        let end = self.append(commands)?;
+        if raise != Raise::Keep {
+            let text = "A recovery is under way. The node does not serve until that is finished.";
+            Marker::Recovering.write(&self.data_dir, text).map_err(|error| self.unwritable(error))?;
         }
+        self.make_only_voter()?;
+        self.renumber(&end, raise).map_err(|cause| StartError::RecoveryFailed(Box::new(cause)))?;
+        Ok(self.machine)
+    }
+
+    /// Adds the `commands` to the write. Returns the entry with which the log will end, and the new membership.
+    fn append(&mut self, commands: &[Bytes]) -> Result<SnapshotMeta, StorageError> {
+        let failed = |why| StorageError::engine("recover", io::Error::other(why));
+        let entries = &mut self.write.entries;
         let membership = entries.iter().next().and_then(|entry| Membership::decode(entry.payload).ok());
         let (Some(membership), Some(term), Some(index)) = (membership, entries.last_term(), entries.last_index())
         else {
-            return Err(StorageError::engine("recover", io::Error::other("the write has no membership")));
+            return Err(failed("the write has no membership"));
         };
-        self.write()?;
-        Ok(Alone { survivor: self, end: SnapshotMeta { last: LogId::new(term, index), membership } })
+        if !commands.is_empty() {
+            let segment = Segment::pack(index.next(), term, EntryKind::Command, commands);
+            segment.and_then(|segment| entries.push(segment).ok()).ok_or_else(|| failed("a command is too large"))?;
+        }
+        Ok(SnapshotMeta { last: LogId::new(term, entries.last_index().unwrap_or(index)), membership })
     }
 
     /// The state with the [least term](Raise::least_term) for new entries, if the recovery's own term is lower.
@@ -197,24 +237,11 @@ impl Survivor {
         is_lower.then_some(HardState { current_term, voted_for: None })
     }
 
-    /// The entries that the state machine has not applied.
-    #[doc(hidden)]
-    pub fn unapplied(&self) -> impl Iterator<Item = Result<Entries, StorageError>> {
-        let mut applied = self.status.applied_index;
-        std::iter::from_fn(move || self.read(&mut applied, self.status.last_log.index))
-    }
-
-    /// Reads some of the entries after `done` and up to `last`, and moves `done` behind them.
-    fn read(&self, done: &mut LogIndex, last: LogIndex) -> Option<Result<Entries, StorageError>> {
-        if *done >= last {
-            return None;
-        }
-        let entries = self.storage.reader().entries(GroupId::FIRST, done.next(), last, PIECE);
-        *done = entries.as_ref().ok().and_then(Entries::last_index).unwrap_or(last);
-        Some(entries)
-    }
-
-    fn write(&mut self) -> Result<(), StorageError> {
+    /// Step 2.
+    fn make_only_voter(&mut self) -> Result<(), StorageError> {
+        // The next start would set the files aside that the cluster continues from.
+        Repair::forget(&self.data_dir, &self.owner.cluster, self.owner.node)
+            .map_err(|error| StorageError::engine("give up the repair that was under way", error))?;
         // Received snapshots that were not restored belong to the history of the lost cluster, and must not be sent to
         // anybody.
         if let Some(snapshots) = &self.snapshots {
@@ -229,162 +256,51 @@ impl Survivor {
             Log { data_dir: self.founding.data_dir, is_founder: false, id: self.founding.next, names_this_node: true };
         rules::at_start(self.founding.clone(), log).write(&self.data_dir).map_err(unstored)
     }
-}
 
-/// A stopped node that has been made the only voter. Its data directory is still locked.
-#[derive(Debug)]
-pub struct Alone {
-    pub(super) survivor: Survivor,
-    /// The last entry of the log, and the new membership.
-    pub(super) end: SnapshotMeta,
-}
-
-impl Alone {
-    /// After [`Builder::survivor_despite_gap`]: where the state machine has to skip to, before it applies anything.
-    pub fn skipped_log(&self) -> Option<&SnapshotMeta> {
-        self.survivor.skips_to.as_ref()
-    }
-
-    /// The entries that the state machine has not applied, all of which count as committed now.
-    pub fn unapplied(&self) -> impl Iterator<Item = Result<Entries, StorageError>> {
-        let mut applied = self.survivor.status.applied_index;
-        std::iter::from_fn(move || self.survivor.read(&mut applied, self.end.last.index))
-    }
-
-    /// The end of the log, with a raised index.
-    ///
-    /// # Errors
-    /// No such index is left.
-    pub fn raised_end(&self, raise: Raise) -> Result<SnapshotMeta, StorageError> {
-        let last = LogId::new(self.end.last.term, raise.index(self.end.last.index));
-        if last.index >= LogIndex::MAX {
-            return Err(StorageError::engine("raise the log's index", io::Error::other("it is too high")));
+    /// The steps 3 to 5, for a log that ends at `end`.
+    fn renumber(&mut self, end: &SnapshotMeta, raise: Raise) -> Result<(), StartError> {
+        let start = renumber::with_raised_index(&self.data_dir, end.clone(), raise)?;
+        let rest = self.unapplied_up_to(end.last.index);
+        let machine = &mut self.machine;
+        let is_raised = match (&self.renumbering, &self.snapshots) {
+            (Renumbering::InPlace(skip_to), _) => {
+                if let Some(end_of_gap) = &self.skips_to {
+                    skip_to(machine, end_of_gap, Raise::Keep).map_err(machine_failed)?;
+                }
+                renumber::apply_all(machine, rest)?;
+                if raise != Raise::Keep {
+                    skip_to(machine, &start, raise).map_err(machine_failed)?;
+                }
+                raise != Raise::Keep
+            }
+            (Renumbering::BySnapshot, Some(snapshots)) => renumber::by_snapshot(machine, rest, snapshots, end, &start)?,
+            (Renumbering::BySnapshot, None) => false,
+        };
+        if !is_raised && raise != Raise::Keep {
+            renumber::warn_of_kept_index();
         }
-        Ok(SnapshotMeta { last, membership: self.end.membership.clone() })
+        let log_start = is_raised.then_some(start);
+        let hard_state = self.leapt_term(Raise::Keep).filter(|_| !is_raised);
+        if log_start.is_some() || hard_state.is_some() {
+            let seq = WriteSeq(self.write.seq.0 + 1);
+            let write = Write { seq, hard_state, log_start, truncate_from: None, entries: Entries::new() };
+            self.storage.write(&[(GroupId::FIRST, write)])?;
+        }
+        Marker::Recovering.delete(&self.data_dir).map_err(|error| self.unwritable(error))
     }
 
-    /// Makes the log begin after `start`, as after a snapshot. The state machine or a snapshot must be there already, durably.
-    ///
-    /// # Errors
-    /// Those of the disk. The next start makes up for the write.
-    pub fn skip_to(self, start: SnapshotMeta) -> Result<(), StorageError> {
-        self.write(None, Some(start))
-    }
-
-    /// For when the index turns out to stay.
-    pub(super) fn leap_term(self) -> Result<(), StorageError> {
-        let Some(hard_state) = self.survivor.leapt_term(Raise::Keep) else { return Ok(()) };
-        self.write(Some(hard_state), None)
-    }
-
-    fn write(mut self, hard_state: Option<HardState>, log_start: Option<SnapshotMeta>) -> Result<(), StorageError> {
-        let seq = WriteSeq(self.survivor.write.seq.0 + 1);
-        let write = Write { seq, hard_state, log_start, truncate_from: None, entries: Entries::new() };
-        self.survivor.storage.write(&[(GroupId::FIRST, write)])
+    fn unwritable(&self, error: io::Error) -> StartError {
+        StartError::data_dir(&self.data_dir, error)
     }
 }
 
-impl<M: StateMachine> Builder<M> {
-    /// Looks at what the node has on its disk, instead of starting it, to make it the only voter of its cluster.
-    ///
-    /// This is for when a majority of the voters is lost for good. Needs the identity, the data directory, and all
-    /// other settings with which the node is started. Without a certificate, the [recovery](Survivor::recover) cannot ask
-    /// the other nodes, and must be [forced](Self::force).
-    ///
-    /// The state machine is restored from a snapshot if a start would do that. It is also restored from a snapshot that
-    /// was received completely and ends beyond the log, since there is no leader to send it again. As at a start,
-    /// damaged snapshots are removed if they are not needed. One whose header is damaged is renamed, logged, and done
-    /// without. Nothing else changes.
-    ///
-    /// # Errors
-    /// The node runs ([`StorageError::InUse`]), or could not be started with what is there, for another reason than
-    /// a [`Shortfall`].
-    /// [`StartError::Snapshot`] if a snapshot with entries that the node lacks cannot be read to its end: mend that, or
-    /// move it away to do without it.
-    pub fn survivor(self) -> Result<Survivor, StartError> {
-        let (survivor, machine) = self.survivor_in(Occasion::Recovery(IfGap::Refuse))?;
-        let finish = Finish(Mutex::new(Box::new(move |alone| renumber::raise_index(alone, machine))));
-        Ok(Survivor { finish: Some(finish), ..survivor })
-    }
+/// Whether a start in `dir` has to call [`StoppedNode::finish_interrupted`].
+pub(super) fn may_be_interrupted(dir: &Path) -> bool {
+    is_unfinished(&Stored::read(dir))
+}
 
-    /// Like [`survivor`](Self::survivor), on a thread for blocking work.
-    ///
-    /// # Errors
-    /// As there.
-    pub async fn survivor_async(self) -> Result<Survivor, StartError> {
-        blocking(|| self.survivor()).await
-    }
-
-    /// Like [`survivor`](Self::survivor), and the log may begin later than the state machine ends. The machine is dropped.
-    /// The caller must use [`Survivor::recover_with`], make the machine skip the log, and raise the index.
-    #[doc(hidden)]
-    pub fn survivor_despite_gap(self) -> Result<Survivor, StartError> {
-        Ok(self.survivor_in(Occasion::Recovery(IfGap::Skip))?.0)
-    }
-
-    /// A survivor whose recovery is only its write, and the state machine.
-    pub(super) fn survivor_in(mut self, occasion: Occasion<'_>) -> Result<(Survivor, M), StartError> {
-        let mut config = self.node.home_config()?;
-        let surveyor = self.surveyor()?;
-        let Builder { mut machine, node, .. } = self;
-        let data_dir = node.data_dir()?.to_owned();
-        let mut storage = data_dir::open_copied_log(&data_dir, node.identity()?, &node.storage)?;
-        let log = storage.recover(GroupId::FIRST)?;
-        let founders = storage.founders(GroupId::FIRST)?.unwrap_or_default();
-        config.identity = open::identity(&founders, storage.incarnation());
-        let founders = member::founders(&founders, &node.peers);
-        let directory = open::open_directory(Some(&data_dir), GroupId::FIRST, Arc::default())?;
-        let restored =
-            open::restore(&mut machine, &log, directory.as_deref(), Wanted::AllThereIs, &CallOff::default())?;
-        let (beginning, if_gap, restored) = match occasion {
-            Occasion::Recovery(if_gap) => (Beginning::now(false), if_gap, restored),
-            Occasion::Restore(meta) => (Beginning::RESTORE, IfGap::Refuse, Some(meta.clone())),
-        };
-        let files = Files {
-            log: &log,
-            is_log_short: storage.is_short(),
-            founders: &founders,
-            snapshots: directory.as_deref(),
-            applied: machine.applied(),
-            restored,
-            noted: digest_file::stored_applied(&data_dir, storage.incarnation()),
-        };
-        let shortfall::RecoveryStart { applied, restored, skips_to, shortfall } = files.beginning(if_gap);
-        let recovered = log.into_recovered(founders, applied, restored);
-        let status = Core::new(config.clone(), recovered.clone(), Instant(0))?.status();
-        let known = status.membership.info(config.id);
-        let configured = || node.peers.get(&config.id).map(|address| MemberInfo::at(address.clone()).encode());
-        let info = if known.is_empty() { configured().unwrap_or_default() } else { known };
-
-        let is_founder = config.identity == 0;
-        let log = Log::new(config.id, storage.incarnation(), is_founder, &status.membership);
-        let stored = Record::read(&data_dir).map_err(|error| StartError::data_dir(&data_dir, error))?;
-        let mut founding = rules::at_start(stored, log);
-        // Other members may be bound to an id that this node does not yet know to be committed.
-        founding.id = founding.id.or(log.id);
-        let next = *founding.next.insert(FoundingId::random());
-        let founder = if is_founder { member::identity_of(log.data_dir) } else { 0 };
-        let term = match occasion {
-            Occasion::Recovery(_) => raise::term(status.current_term, SystemTime::now()),
-            Occasion::Restore(_) => Term(status.current_term.0 + 1),
-        };
-        let write =
-            Core::recover_alone(config.clone(), recovered, term, member::recovered(&info, founder, next, beginning))?;
-        let survivor = Survivor {
-            storage,
-            status,
-            write,
-            snapshots: directory,
-            data_dir,
-            founding,
-            shortfall,
-            skips_to,
-            surveyor,
-            preparation: None,
-            finish: None,
-        };
-        Ok((survivor, machine))
-    }
+fn is_unfinished(stored: &Stored) -> bool {
+    plan(stored, &Request::new(Mode::Node, false)).outcome == Outcome::Finish(Interrupted::Recovery)
 }
 
 #[cfg(test)]
@@ -399,11 +315,12 @@ pub(crate) mod tests {
         Entries, EntryKind, HardState, LogId, LogIndex, Membership, MembershipChange, NodeId, Segment, SnapshotMeta,
         Term, WriteSeq,
     };
+    use raft_net::founding::Stated;
     use raft_storage::{Engine, StoreOptions};
 
     use super::*;
-    use crate::Raft;
     use crate::peers::member::identity_of;
+    use crate::{Raft, Survivor};
     use raft_node_api::sessions::{SessionLimits, Sessions};
     use raft_node_api::{Replies, RestoreError};
 

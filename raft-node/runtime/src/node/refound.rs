@@ -2,15 +2,15 @@
 
 use std::io;
 use std::path::Path;
-use std::time::SystemTime;
 
-use raft_core::{GroupId, LogId, LogIndex, SnapshotMeta, Term};
+use raft_core::{GroupId, LogId};
 use raft_node_api::StateMachine;
 
 use super::backup::Backup;
+use super::renumber;
 use super::stopped::{StoppedGroup, apply_up_to, cut, prepare};
-use crate::base::error::{GroupError, SnapshotFileError, StartError};
-use crate::base::raise::{self, Raise};
+use crate::base::error::{GroupError, StartError};
+use crate::base::raise::Raise;
 use crate::event_loop::open::{self, Tools};
 use crate::event_loop::seed;
 use crate::node_handle::Node;
@@ -85,7 +85,7 @@ fn restore(tools: &Tools, new: GroupId, backup: &Path) -> Result<Backup, StartEr
     let data = FileReader::open_backup(backup)?;
     let last = data.header.meta.last;
     let mut data = tools.call_off.watch(data);
-    let bytes = found(tools, new, last.term, last.index, |out| io::copy(&mut data, out).map(drop))?;
+    let bytes = found(tools, new, last, |out| io::copy(&mut data, out).map(drop))?;
     Ok(Backup { last, bytes, may_be_stale: false })
 }
 
@@ -95,30 +95,24 @@ fn recover<M: StateMachine>(tools: &Tools, old: GroupId, mut machine: M, new: Gr
     apply_up_to(tools, old, &mut machine, last.index)?;
     let cut = cut(&mut machine)?;
     let state = |out: &mut dyn io::Write| cut.write_to(&mut tools.call_off.watch(out));
-    let bytes = found(tools, new, status.current_term, last.index, state)?;
+    let bytes = found(tools, new, LogId::new(status.current_term, last.index), state)?;
     Ok(Backup { last, bytes, may_be_stale: false })
 }
 
-/// Makes this node the only voter of a `group` that begins with the `state` of a group which had reached this `term` and
-/// `index`. Returns the size of the snapshot.
+/// Makes this node the only voter of a `group` that begins with the `state` of a group which had `reached` this term and
+/// index. Returns the size of the snapshot.
 fn found(
     tools: &Tools,
     group: GroupId,
-    term: Term,
-    index: LogIndex,
+    reached: LogId,
     state: impl FnOnce(&mut dyn io::Write) -> io::Result<()>,
 ) -> Result<u64, StartError> {
     let data_dir = tools.data_dir.as_deref().ok_or(StartError::Missing("data_dir"))?;
-    // Clients may know sessions and indices that the former group had, and this state lacks.
-    let last = LogId::new(raise::term(term, SystemTime::now()), Raise::as_of_now().index(index));
     let own = open::folder(data_dir, group);
-    if last.term > Term::MAX || last.index >= LogIndex::MAX {
-        let source = io::Error::new(io::ErrorKind::InvalidData, "no term or no index is left above those of the state");
-        return Err(SnapshotFileError::Io { path: own, source }.into());
-    }
     let identity = open::identity(&[], tools.incarnation);
     let membership = member::founders(&[tools.id], &tools.configured).with_identity(tools.id, identity);
-    let start = SnapshotMeta { last, membership };
+    let start = renumber::start_after(&own, reached, Raise::as_of_now(), membership)?;
+    let last = start.last;
 
     // This creates the group's folder durably.
     drop(open::open_directory(Some(data_dir), group, tools.limiter.clone())?);

@@ -12,8 +12,9 @@ use raft_storage::{Identity, RecoveredLog, Storage, Store};
 
 use super::backup::{Backup, FIRST_ENTRY, newest};
 use super::builder::{Builder, blocking};
-use super::recover::Occasion;
-use super::renumber;
+use super::recover::StoppedNode;
+use super::renumber::{self, start_after};
+use super::settings::NodeSettings;
 use crate::base::error::{SnapshotFileError, StartError};
 use crate::base::raise::{self, Raise};
 use crate::base::threads::pipe::pipe;
@@ -36,14 +37,6 @@ fn load(
     let restored =
         pipe(state, |data| machine.restore(meta, data)).map_err(|error| StartError::Restore(error.into()))?;
     restored.map_err(|error| StartError::Restore(Box::new(error)))
-}
-
-/// Where the log of a cluster begins whose state has the entries up to `last`.
-///
-/// The state is stored with these numbers, because a node that is started after a crash within the restore leads with it.
-fn start_after(last: LogId, raise: Raise, membership: Membership) -> SnapshotMeta {
-    let term = raise::term(last.term, SystemTime::now()).max(raise.least_term(last.term));
-    SnapshotMeta { last: LogId::new(term, raise.index(last.index)), membership }
 }
 
 /// The members that the cluster had when this native backup was made.
@@ -76,7 +69,8 @@ impl<M: StateMachine> Builder<M> {
     /// [`StartError::Conflict`] if a cluster has a leader, and has or had a member at this node's address. After that and
     /// [`StartError::NotEmpty`] no state was changed. After any other error move the data directory aside, and begin anew.
     pub fn restore(self, backup: &Path) -> Result<Backup, StartError> {
-        self.restore_with(backup, Raise::as_of_now(), |data, out| io::copy(data, out).map(drop))
+        let node = EmptyNode::new(self.node, self.machine);
+        node.restore_backup(backup, Raise::as_of_now(), |data, out| io::copy(data, out).map(drop))
     }
 
     /// Like [`restore`](Self::restore), on a thread for blocking work. The restore goes on if the future is dropped.
@@ -87,14 +81,28 @@ impl<M: StateMachine> Builder<M> {
         let backup = backup.as_ref().to_owned();
         blocking(move || self.restore(&backup)).await
     }
+}
 
-    /// Like [`restore`](Self::restore), with the state that `convert` makes of the backup's. It is called repeatedly, and if
+/// A node whose data directory is unused, and whose state machine is empty. This is the restore behind
+/// [`Builder::restore`], for those who convert the state on its way.
+#[derive(Debug)]
+pub struct EmptyNode<M> {
+    node: NodeSettings,
+    machine: M,
+}
+
+impl<M: StateMachine> EmptyNode<M> {
+    /// Nothing is checked or opened yet.
+    pub fn new(node: NodeSettings, machine: M) -> Self {
+        EmptyNode { node, machine }
+    }
+
+    /// Like [`Builder::restore`], with the state that `convert` makes of the backup's. It is called repeatedly, and if
     /// it fails the first time, nothing was changed. The log goes on after the index that `raise` gives.
     ///
     /// # Errors
     /// Also those of `convert`.
-    #[doc(hidden)]
-    pub fn restore_with(
+    pub fn restore_backup(
         mut self,
         backup: &Path,
         raise: Raise,
@@ -106,7 +114,7 @@ impl<M: StateMachine> Builder<M> {
         let converted = convert(&mut checked, &mut io::sink());
         checked.check_rest()?;
         converted.map_err(|source| SnapshotFileError::Io { path: backup.to_owned(), source })?;
-        if let Some(surveyor) = self.surveyor()? {
+        if let Some(surveyor) = self.node.surveyor()? {
             surveyor.check_restore(&checked.header.meta.membership)?;
         }
         let (last, bytes) = (checked.header.meta.last, std::fs::metadata(backup).map_or(0, |file| file.len()));
@@ -117,11 +125,12 @@ impl<M: StateMachine> Builder<M> {
             let mut data = FileReader::open_backup(backup)?;
             Ok(snapshots.make(start.clone(), |file| convert(&mut data, file))?.path)
         };
-        let mut start = start_after(last, raise, membership);
+        // The state is stored with these numbers, because a node that is started after a crash leads with it.
+        let mut start = start_after(backup, last, raise, membership)?;
         let snapshot = store(&start)?;
         if !renumber::takes_index(&mut self.machine, &start, &snapshot)? {
             snapshots.discard(&snapshot);
-            start = start_after(last, Raise::Keep, start.membership);
+            start = start_after(backup, last, Raise::Keep, start.membership)?;
             let restored = renumber::restore(&mut self.machine, &start, &store(&start)?)?;
             restored.map_err(|error| StartError::Restore(Box::new(error)))?;
             renumber::warn_of_kept_index();
@@ -131,34 +140,32 @@ impl<M: StateMachine> Builder<M> {
         Ok(Backup { last, bytes, may_be_stale: false })
     }
 
-    /// Like [`restore`](Self::restore), with a `state` that comes from elsewhere. Returns the entry that stands for it.
+    /// Like [`Builder::restore`], with a `state` that comes from elsewhere. Returns the entry that stands for it.
     /// The caller asks the other nodes.
     ///
     /// The state machine must have a disk of its own, because no snapshot file is made.
     ///
     /// # Errors
     /// Also those of `state`.
-    #[doc(hidden)]
     pub fn restore_state(
         mut self,
         raise: Raise,
         state: impl FnOnce(&mut dyn io::Write) -> io::Result<()> + Send,
     ) -> Result<LogId, StartError> {
-        let start = start_after(FIRST_ENTRY, raise, self.prepare_alone()?);
+        let start = start_after(self.node.data_dir()?, FIRST_ENTRY, raise, self.prepare_alone()?)?;
         load(&mut self.machine, &start, state)?;
         self.begin_alone(&start).map(|()| FIRST_ENTRY)
     }
 
-    /// Prepares this node to found a cluster with its [peers](Self::peers), which begins with a `state` that comes from
-    /// elsewhere. All founders must have the same, and nothing here checks that. The state machine must have a disk of
+    /// Prepares this node to bootstrap a cluster with its peers, which begins with a `state` that comes from
+    /// elsewhere. All initial members must have the same, and nothing here checks that. The state machine must have a disk of
     /// its own.
     ///
-    /// If it `is_restore`, the term is raised. Each founder takes that from its own clock, and the highest one prevails.
+    /// If it `is_restore`, the term is raised. Each member takes that from its own clock, and the highest prevails.
     ///
     /// # Errors
     /// As for [`restore_state`](Self::restore_state).
-    #[doc(hidden)]
-    pub fn found_with(
+    pub fn bootstrap_with(
         mut self,
         is_restore: bool,
         state: impl FnOnce(&mut dyn io::Write) -> io::Result<()> + Send,
@@ -211,14 +218,11 @@ impl<M: StateMachine> Builder<M> {
     }
 
     /// Makes this node the only voter, once its state machine has been restored as of `start`.
-    fn begin_alone(self, start: &SnapshotMeta) -> Result<(), StartError> {
+    fn begin_alone(mut self, start: &SnapshotMeta) -> Result<(), StartError> {
         if self.machine.applied() != start.last.index {
             return Err(StartError::Restore("it has not taken over the state with its index".into()));
         }
-        // The other nodes have been asked about the restore already.
-        let (survivor, machine) = self.force(true).survivor_in(Occasion::Restore(start))?;
-        drop(machine);
-        survivor.recover()
+        StoppedNode::end_restore(&mut self.node, self.machine, start)
     }
 }
 
@@ -285,7 +289,8 @@ mod tests {
         let [from, to] = ["from", "to"].map(|name| dir.path().join(name));
         let builder = Raft::builder(Restorable(Applied(0), None)).identity(NodeId(1), "test").data_dir(&to);
         let copy = |data: &mut dyn io::Read, out: &mut dyn io::Write| io::copy(data, out).map(drop);
-        let backup = builder.restore_with(&snapshot(&from, b"state"), Raise::By(100), copy).unwrap();
+        let node = EmptyNode::new(builder.node, builder.machine);
+        let backup = node.restore_backup(&snapshot(&from, b"state"), Raise::By(100), copy).unwrap();
         let made = newest(&open::folder(&to, GroupId::FIRST)).unwrap().unwrap();
         let last = FileReader::open(&made).unwrap().header.meta.last;
         assert_eq!((backup.last.index, last.index), (LogIndex(7), LogIndex(107)));

@@ -12,9 +12,9 @@ use raft_node_api::StateMachine;
 use tokio::sync::mpsc;
 
 use super::free_space::FreeSpace;
+use super::launch;
 use super::settings::NodeSettings;
 use super::start::Unclaimed;
-use super::{home, launch};
 use crate::base::error::StartError;
 use crate::cluster::route::{Policy, Router};
 use crate::handle::Raft;
@@ -59,7 +59,8 @@ impl Node {
         let joins = settings.home.joins() || repair.joins();
         settings.change_home(|home| home.join(joins));
         settings.name_initial_members();
-        let begin = settings.begin(Some(home::opener(machine)))?;
+        let opener = settings.finish_recovery(Box::new(machine)).await?;
+        let begin = settings.begin(Some(opener))?;
         let (node, connections) = launch::launch(settings.quic(Some(joins), true)?, begin, None).await?;
         let node = Unclaimed::new(Node { repair: Some(repair.clone()), ..node });
         let (home, connections) = node.node.home().zip(connections).ok_or(StartError::Died)?;

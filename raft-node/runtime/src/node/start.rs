@@ -5,13 +5,16 @@ use std::sync::Arc;
 use raft_core::driver::Budgets;
 use raft_core::{Config, NodeId};
 use raft_net::{Inbound, Transport};
+use raft_node_api::StateMachine;
 use raft_storage::Storage;
 use raft_storage::background::disk_bytes;
-use tokio::sync::{Semaphore, mpsc};
+use tokio::sync::{Semaphore, mpsc, oneshot};
 use tokio_util::task::TaskTracker;
 
-use super::home::{Home, OpenMachine};
+use super::home::{self, Home, OpenMachine};
 use super::launch::{self, CLIENT_QUEUE, ClientService, MakeHandle, Prepared};
+use super::recover::{self, StoppedNode};
+use super::renumber::Renumbering;
 use super::scrub;
 use super::settings::NodeSettings;
 use crate::base::error::StartError;
@@ -25,21 +28,59 @@ use crate::server::status_only;
 /// Most groups that are opened at the same time.
 const OPENED_AT_A_TIME: usize = 32;
 
+/// The state machine of a home group, without its type.
+pub(super) trait HomeMachine: Send {
+    fn into_opener(self: Box<Self>) -> OpenMachine;
+
+    /// The same, after [`StoppedNode::finish_interrupted`].
+    fn finish_recovery(self: Box<Self>, settings: &mut NodeSettings) -> Result<OpenMachine, StartError>;
+}
+
+impl<M: StateMachine> HomeMachine for M {
+    fn into_opener(self: Box<Self>) -> OpenMachine {
+        home::opener(*self)
+    }
+
+    fn finish_recovery(self: Box<Self>, settings: &mut NodeSettings) -> Result<OpenMachine, StartError> {
+        StoppedNode::finish_interrupted(settings, *self, Renumbering::BySnapshot).map(home::opener)
+    }
+}
+
 impl NodeSettings {
     /// Starts the node on a thread of its own, with a log on the disk and QUIC. `home` is the state machine of its home
     /// group.
     pub(super) async fn start(
         mut self,
-        home: Option<OpenMachine>,
+        home: Option<Box<dyn HomeMachine>>,
         mut clients: Option<ClientService>,
     ) -> Result<Node, StartError> {
         let joins = home.is_some().then(|| self.home.joins());
-        if home.is_some() {
+        let mut opener = None;
+        if let Some(machine) = home {
             clients = Some(telling_status(self.identity()?.cluster.clone(), clients));
+            opener = Some(self.finish_recovery(machine).await?);
         }
-        let begin = self.begin(home)?;
+        let begin = self.begin(opener)?;
         let (node, _) = launch::launch(self.quic(joins, false)?, begin, clients).await?;
         Ok(Unclaimed::new(node).claim().await)
+    }
+
+    /// Finishes a recovery that was interrupted, if there is one.
+    pub(super) async fn finish_recovery(&mut self, machine: Box<dyn HomeMachine>) -> Result<OpenMachine, StartError> {
+        if !self.data_dir.as_deref().is_some_and(recover::may_be_interrupted) {
+            return Ok(machine.into_opener());
+        }
+        self.check_certificate()?;
+        let mut settings = std::mem::take(self);
+        let (done, finished) = oneshot::channel();
+        // This takes as long as a snapshot, and the caller need not be on a Tokio runtime.
+        std::thread::Builder::new().name("raft-recovery".into()).spawn(move || {
+            let opener = machine.finish_recovery(&mut settings);
+            drop(done.send((settings, opener)));
+        })?;
+        let (settings, opener) = finished.await.map_err(|_| StartError::Died)?;
+        *self = settings;
+        opener
     }
 
     /// Prepares a node with a storage and a transport of the user's, which cannot serve `clients`.

@@ -3,10 +3,10 @@
 use std::path::Path;
 
 use raft_core::{Config, GroupId, LogId, LogIndex, Raft as Core, SnapshotMeta, Status};
-use raft_node_api::{Cut, Replies, StateMachine};
-use raft_storage::StorageError;
+use raft_node_api::{Cut, StateMachine};
 
 use super::backup::{Backup, save_view};
+use super::renumber;
 use crate::base::error::{GroupError, StartError};
 use crate::base::requests::view::View;
 use crate::base::threads::pipe::pipe;
@@ -105,7 +105,7 @@ pub(super) fn prepare(
 }
 
 pub(super) fn cut(machine: &mut impl StateMachine) -> Result<Box<dyn Cut>, StartError> {
-    let cut = machine.cut().map_err(|error| StartError::StateMachine(error.into()))?;
+    let cut = machine.cut().map_err(renumber::machine_failed)?;
     cut.ok_or_else(|| StartError::Restore("it takes no snapshots".into()))
 }
 
@@ -121,15 +121,12 @@ pub(super) fn apply_up_to(
     machine: &mut impl StateMachine,
     last: LogIndex,
 ) -> Result<(), StartError> {
-    let mut applied = machine.applied();
-    while applied < last {
+    let read = |first| {
         if tools.call_off.is_called() {
             return Err(StartError::Died);
         }
-        let first = applied.next();
-        let entries = tools.chore(group, |answer| Chore::Read(first, answer))?;
-        applied = entries.last_index().ok_or(StorageError::Gap { group, expected: first, found: LogIndex::ZERO })?;
-        machine.apply(&entries, &mut Replies::new(false)).map_err(|error| StartError::StateMachine(error.into()))?;
-    }
-    Ok(())
+        tools.chore(group, |answer| Chore::Read(first, answer))
+    };
+    let rest = renumber::entries_between(group, machine.applied(), last, read);
+    renumber::apply_all(machine, rest)
 }

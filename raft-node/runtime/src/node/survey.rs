@@ -4,14 +4,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::{SocketAddr, ToSocketAddrs as _, UdpSocket};
 use std::time::Duration;
 
-use raft_core::{Membership, NodeId, Status};
+use raft_core::{Config, Membership, NodeId, Status};
 use raft_net::founding::FoundingId;
 use raft_node_client::{Dialler, Probed};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
+use super::settings::NodeSettings;
 use crate::base::advice::Advice;
-use crate::base::error::Conflict;
+use crate::base::error::{Conflict, StartError};
 use crate::peers::address::is_same_address;
 use crate::startup::survey::{ASK_TIMEOUT, Asker, Intent, Obstacle, Target, Verdict, verdict};
 
@@ -35,6 +36,25 @@ pub struct Surveyor {
     pub assumes_lost: bool,
     /// For the messages of conflicts.
     pub advice: &'static dyn Advice,
+}
+
+impl NodeSettings {
+    /// Who asks the other nodes before a recovery or a restore. `None` if that is forced.
+    pub(super) fn surveyor(&mut self) -> Result<Option<Surveyor>, StartError> {
+        if self.is_forced {
+            return Ok(None);
+        }
+        let Config { id, election_timeout, .. } = self.home_config()?;
+        Ok(Some(Surveyor {
+            id,
+            peers: self.peers.clone(),
+            listen: self.listen,
+            election_timeout,
+            dialler: self.dialler().map_err(|_| "the builder has no certificate".to_owned()),
+            assumes_lost: false,
+            advice: self.advice,
+        }))
+    }
 }
 
 impl Surveyor {

@@ -74,10 +74,7 @@ impl Repair {
     }
 
     /// Gives up a repair that is under way in `dir`, whose node is to begin a cluster from its own files.
-    ///
-    /// # Errors
-    /// The record cannot be written.
-    pub fn forget(dir: &Path, cluster: &str, id: NodeId) -> io::Result<()> {
+    pub(crate) fn forget(dir: &Path, cluster: &str, id: NodeId) -> io::Result<()> {
         let record = RepairRecord::read(dir, cluster, id);
         if record.phase == Phase::Sound { Ok(()) } else { RepairRecord { phase: Phase::Sound, ..record }.write(dir) }
     }

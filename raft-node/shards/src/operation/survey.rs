@@ -7,13 +7,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use futures_util::future::{join, join_all};
-use raft_core::{GroupId, LogId, LogIndex, NodeId};
+use raft_core::{GroupId, LogId, NodeId};
 use raft_node_api::ShardId;
-use raft_node_api::facts::Facts;
 use raft_node_api::protocol::{Member, NodeStatus};
 use raft_node_client::retry::Failure;
 use raft_node_replica::{ReplicaError, Replicated};
 use raft_node_runtime::cluster::status::fetch_group;
+use raft_node_runtime::startup::survey::{best_survivor, can_elect, last_log};
 use tokio::time::{Instant, sleep};
 
 use super::waiting::PAUSE;
@@ -47,12 +47,7 @@ struct RunningCopy {
 
 impl From<NodeStatus> for RunningCopy {
     fn from(status: NodeStatus) -> Self {
-        let term = Facts::of(&status).last_term;
-        RunningCopy {
-            identity: status.identity,
-            last: LogId::new(term, LogIndex(status.last_index)),
-            members: status.members,
-        }
+        RunningCopy { identity: status.identity, last: last_log(&status), members: status.members }
     }
 }
 
@@ -67,20 +62,15 @@ impl Survey {
     /// Whether the running copies could elect a leader, by the members that the one with the newest log knows.
     fn has_majority(&self) -> bool {
         let Some(best) = self.running.values().max_by_key(|copy| copy.last) else { return false };
-        let runs = |id: &NodeId, member: &Member| self.running.get(id).is_some_and(|it| it.identity == member.identity);
-        // While the members change, the former voters and the future ones each need a majority.
-        [Member::votes_before_change, Member::votes_after_change].into_iter().all(|votes| {
-            let voters = best.members.iter().filter(|(_, member)| votes(member));
-            2 * voters.clone().filter(|(id, member)| runs(id, member)).count() > voters.count()
-        })
+        can_elect(&best.members, |id, member| self.running.get(&id).is_some_and(|it| it.identity == member.identity))
     }
 
     /// `None` if no copy has an entry. Among equal copies one that runs is best, and then that of the node `own`.
     pub(super) fn best(&self, own: NodeId) -> Option<Best> {
-        let running = self.running.iter().map(|(node, copy)| (copy.last, Best { node: *node, runs: true }));
-        let stopped = self.stopped.iter().map(|(node, last)| (*last, Best { node: *node, runs: false }));
-        let copies = running.chain(stopped).filter(|(last, _)| last.index > LogIndex::ZERO);
-        copies.max_by_key(|(last, copy)| (*last, copy.runs, copy.node == own)).map(|(_, copy)| copy)
+        let running = self.running.iter().map(|(node, copy)| (copy.last, true, *node));
+        let stopped = self.stopped.iter().map(|(node, last)| (*last, false, *node));
+        let copies = running.chain(stopped).map(|(last, runs, node)| (last, (runs, node == own, node)));
+        best_survivor(copies).map(|(_, (runs, _, node))| Best { node, runs })
     }
 
     /// Counts the stopped copies of all nodes but `own` as lost.
@@ -221,7 +211,7 @@ impl<A: Replicated> Host<A> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use raft_core::Term;
+    use raft_core::{LogIndex, Term};
 
     #[test]
     fn the_best_copy_has_the_newest_log_whether_it_runs_or_not() {

@@ -10,16 +10,16 @@ use std::{fs, io};
 use anyhow::{Context as _, Result, ensure};
 use raft_core::{LogIndex, NodeId, SnapshotMeta};
 use raft_node::kv::{KvIdentity, KvOptions, KvStore};
-use raft_node::{Damage, Divergence, Raft, Replies, StateMachine as _};
-use raft_node_runtime::{Reserve, View};
-use raft_storage::{Engine, StoreOptions};
+use raft_node::{Damage, Divergence, Replies, StateMachine as _};
+use raft_node_runtime::{NodeSettings, Reserve, StoppedNode, View};
+use raft_storage::{Engine, Identity};
 
 use super::file::{Saved, Target, may_be_old};
 use super::origin::Directory;
 use crate::cli::progress::{Amount, Progress, SNAPSHOT};
 use crate::cli::scratch::Scratch;
 use crate::daemon::layout;
-use crate::daemon::stopped::is_running;
+use crate::daemon::stopped::{RENUMBERING, is_running};
 
 /// Saves the state after the node's whole log. That has all acknowledged writes only if the node is the only voter.
 pub(super) fn from_directory(directory: &Directory, stale: bool, target: &Target) -> Result<Saved> {
@@ -60,25 +60,29 @@ fn save(directory: &Directory, copy: &Path, stale: bool, target: &Target) -> Res
     let unreadable = || format!("the data of node {id}, copied from {}, cannot be read", path.display());
     let no_data = || format!("node {id} has no data in {}", path.display());
     let identity = KvIdentity { cluster: cluster.clone(), node: *id };
-    let open_store = || KvStore::open(copy.join(layout::KV), &identity, &KvOptions::default()).with_context(unreadable);
-    let mut storage = StoreOptions::default();
-    storage.engine = Some(Engine::found_in(copy.join(layout::LOG)).with_context(no_data)?);
-    let node = Raft::builder(open_store()?).identity(*id, cluster.clone()).data_dir(copy).peers(peers.clone());
-    let survivor = node.storage_options(storage).survivor_despite_gap().with_context(unreadable)?;
+    let mut settings = NodeSettings::default();
+    settings.identity = Some(Identity::new(cluster, *id));
+    settings.data_dir = Some(copy.to_owned());
+    settings.peers.clone_from(peers);
+    settings.storage.engine = Some(Engine::found_in(copy.join(layout::LOG)).with_context(no_data)?);
+    let store = KvStore::open(copy.join(layout::KV), &identity, &KvOptions::default()).with_context(unreadable)?;
+    let mut node = StoppedNode::open(&mut settings, store, RENUMBERING).with_context(unreadable)?;
 
-    let status = survivor.status();
+    let status = node.status().clone();
     ensure!(status.last_log.index > LogIndex::ZERO && !status.membership.voters().is_empty(), no_data());
-    let mut store = open_store()?;
-    ensure!(store.applied() == status.applied_index, "{}: the log begins later than the store ends", unreadable());
-    let doubt = match survivor.shortfall() {
+    let has_gap = node.machine.applied() != status.applied_index;
+    ensure!(!has_gap, "{}: the log begins later than the store ends", unreadable());
+    let doubt = match node.shortfall() {
         Some(shortfall) => Some(shortfall.to_string()),
-        None if survivor.is_alone() => None,
+        None if node.is_alone() => None,
         None => Some("it is stopped, and the others may have gone on".to_owned()),
     };
     let caveat = doubt.map(|why| accept_old(*id, &why, stale)).transpose()?;
 
     let progress = Progress::new(target.json);
-    for entries in survivor.unapplied() {
+    let unapplied = node.unapplied();
+    let store = &mut node.machine;
+    for entries in unapplied {
         progress.show("applying the log", Amount::Entries { done: store.applied().0, total: status.last_log.index.0 });
         store.apply(&entries.with_context(unreadable)?, &mut Replies::new(false)).with_context(unreadable)?;
     }

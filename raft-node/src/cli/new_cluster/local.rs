@@ -28,9 +28,7 @@ pub(super) fn check(config: &NodeConfig) -> Result<()> {
         config.id
     );
     if new_cluster::has_log(config) && !stopped::is_running(&config.data_dir) {
-        let survivor = stopped::node(config, stopped::store(config)?).survivor();
-        let survivor = survivor.map_err(|error| stopped::explain(config, error))?;
-        ensure!(survivor.status().last_log.index == LogIndex::ZERO, has_cluster(&config.data_dir));
+        ensure!(stopped::node(config)?.status().last_log.index == LogIndex::ZERO, has_cluster(&config.data_dir));
     }
     Ok(())
 }

@@ -17,6 +17,7 @@ use raft_node::config::drop_in::{DropIn, PeerSchemes};
 use raft_node::config::flags::is_same_address;
 use raft_node_etcd::files::{DATABASE, Database, Directory, FOLDER, SNAP, V2Keys, WAL};
 use raft_node_etcd::url::{address_of, has_https};
+use raft_node_runtime::EmptyNode;
 use raft_node_runtime::repair::Repair;
 
 use super::data_dir::{is_mount_point, made_by_conversion, sync};
@@ -237,6 +238,6 @@ fn build(
         .with_context(|| format!("cannot write in {}", dir.display()))?;
     identity.write(dir)?;
     schemes::write(config, known)?;
-    Ok(stopped::node(config, stopped::store(config)?)
-        .found_with(is_restore, |out| database.write_state(cluster_id, out))?)
+    let node = EmptyNode::new(stopped::settings(config), stopped::store(config)?);
+    Ok(node.bootstrap_with(is_restore, |out| database.write_state(cluster_id, out))?)
 }

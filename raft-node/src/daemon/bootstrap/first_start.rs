@@ -23,11 +23,10 @@ use crate::daemon::{layout, new_cluster, schemes, stopped};
 pub(super) fn is_blank(config: &NodeConfig) -> bool {
     let dir = &config.data_dir;
     let is_unused = || -> Result<bool> {
-        let store = stopped::store(config)?;
         if !new_cluster::has_log(config) {
-            return Ok(store.applied() == LogIndex::ZERO && !dir.join(layout::MARK).exists());
+            return Ok(stopped::store(config)?.applied() == LogIndex::ZERO && !dir.join(layout::MARK).exists());
         }
-        let survivor = stopped::node(config, store).survivor()?;
+        let survivor = stopped::node(config)?;
         let status = survivor.status();
         // The only voter shows a vote for itself as soon as its log is opened.
         let has_voted = status.voted_for.is_some() && status.membership.voters() != [status.id];

@@ -10,13 +10,13 @@ use std::{fs, io};
 use anyhow::{Context as _, Result, bail};
 use raft_core::LogIndex;
 use raft_net::durable;
+use raft_node::Conflict;
 use raft_node::config::NodeConfig;
 use raft_node_kv::commands::{self, Command};
 use raft_node_runtime::Raise;
-use raft_node_runtime::repair::Repair;
 
 use crate::daemon::layout::FORCED;
-use crate::daemon::{check_recovery, stopped, survivor};
+use crate::daemon::{recovery, stopped};
 
 /// What a start with the flag does.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -75,20 +75,20 @@ fn spend(file: &Path) -> io::Result<()> {
 /// Makes this node the only member, and raises its revision: even the directory of a lone member may be an old copy.
 fn recover(config: &NodeConfig) -> Result<()> {
     stopped::roll_back_copy(config)?;
-    let survivor = stopped::node(config, stopped::store(config)?).survivor_despite_gap();
-    let survivor = survivor.map_err(|error| stopped::explain(config, error))?;
-    if survivor.status().last_log.index == LogIndex::ZERO {
+    let node = stopped::node(config)?;
+    if node.status().last_log.index == LogIndex::ZERO {
         bail!("--force-new-cluster: this member remembers nothing, so there is nothing to begin with");
     }
+    let shortfall = node.shortfall();
     let assumes_lost = config.drop_in.as_ref().is_some_and(|drop_in| drop_in.assumes_lost);
-    check_recovery(config, &survivor, assumes_lost).context("--force-new-cluster is refused")?;
-    Repair::forget(&config.data_dir, &config.cluster, config.id)
-        .context("cannot give up the repair that was under way")?;
-    if let Some(shortfall) = survivor.shortfall() {
+    let new_id = commands::encode(&Command::SetClusterId { cluster_id: commands::new_cluster_id() });
+    let revision = match recovery::recover(config, node, assumes_lost, &[new_id], Raise::as_of_now()) {
+        Err(error) if error.is::<Conflict>() => return Err(error.context("--force-new-cluster is refused")),
+        recovered => recovered?,
+    };
+    if let Some(shortfall) = shortfall {
         tracing::warn!("{shortfall}");
     }
-    let new_id = commands::encode(&Command::SetClusterId { cluster_id: commands::new_cluster_id() });
-    let revision = survivor::recover(survivor, config, &[new_id], Raise::as_of_now())?;
     tracing::warn!(revision, "this is the only member now");
     Ok(())
 }

@@ -94,7 +94,7 @@ async fn fences_and_indexes_rise_across_two_restores_of_one_backup_and_two_recov
 }
 
 #[tokio::test]
-async fn a_node_whose_recovery_is_not_finished_does_not_start_and_loses_nothing() {
+async fn a_start_finishes_a_recovery_that_has_failed_and_loses_nothing() {
     let site = Site::new();
     let place = |id| site.place(on_disk(&Arc::default()), id, &[1, 2]);
     let dir = site.data_dir(NodeId(1));
@@ -114,16 +114,16 @@ async fn a_node_whose_recovery_is_not_finished_does_not_start_and_loses_nothing(
     let error = survivor.recover_async().await.unwrap_err().to_string();
     assert!(error.contains("as asked") && error.contains("repeat the recovery"), "{error}");
     assert_eq!(fs::read_dir(dir.join("snapshots")).unwrap().count(), 0);
-    for is_last_step_undone in [true, false] {
-        let error = place(1).start().await.unwrap_err();
-        assert_matches!(error, StartError::RecoveryUnfinished);
-        assert!(!error.is_damage());
-        place(1).force(true).survivor_async().await.unwrap().recover_async().await.unwrap();
-        if is_last_step_undone {
-            fs::write(dir.join("RECOVERING"), "").unwrap();
-        }
-    }
+    let gates = Arc::<Gates>::default();
+    gates.snapshot.fail();
+    let error = site.place(on_disk(&gates), 1, &[1, 2]).start().await.unwrap_err();
+    assert_matches!(error, StartError::RecoveryFailed(_));
+    assert!(!error.is_damage());
+    place(1).start().await.unwrap().shutdown().await.unwrap();
+    assert!(!dir.join("RECOVERING").exists());
 
+    // A crash just before the last step.
+    fs::write(dir.join("RECOVERING"), "").unwrap();
     let one = place(1).start().await.unwrap();
     assert_eq!(sum(&one).await, 5);
     let lost = LogIndex(known.0 + 100);

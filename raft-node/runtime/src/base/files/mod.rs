@@ -5,7 +5,6 @@ pub mod disk;
 pub(crate) mod divergence;
 pub mod layout;
 pub(crate) mod marker;
-pub mod recovery_mark;
 pub(crate) mod reserve;
 pub mod small_file;
 pub(crate) mod stored;

@@ -52,6 +52,24 @@ async fn no_index_or_term_goes_back_in_a_sequence_of_backups_restores_and_recove
 }
 
 #[tokio::test]
+async fn a_start_finishes_an_interrupted_recovery_with_any_kind_of_machine() {
+    for index in [Index::InMeta, Index::InData, Index::Compared, Index::Nowhere] {
+        let node = Lone::new(index, Engine::Journal);
+        let known = write(&node.start().await).await;
+        node.stop().await;
+        let marker = node.data_dir().join("RECOVERING");
+        std::fs::write(&marker, "").unwrap();
+
+        let raft = node.start().await;
+        assert_eq!(commands(&raft).await, 1, "{index:?}");
+        let next = write(&raft).await;
+        assert!(next.term.is_after_recovery() && !marker.exists(), "{index:?}: {next}");
+        assert_eq!(next.index.0 > known.index.0 + 1_000_000, index == Index::InMeta, "{index:?}: {next}");
+        node.stop().await;
+    }
+}
+
+#[tokio::test]
 async fn a_machine_that_takes_no_raised_index_keeps_its_state_and_repeats_no_id_of_a_session() {
     let session_at = |term| Sessions::<u64>::new(SessionLimits::default()).register(LogId::new(term, LogIndex(9)));
     for index in [Index::InData, Index::Compared, Index::Nowhere] {

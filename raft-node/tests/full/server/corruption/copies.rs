@@ -138,7 +138,12 @@ async fn a_copy_whose_log_was_compacted_beyond_its_store_is_recovered_from_the_s
         }
         as_if_copied_slowly(&mut cluster, id, &older, &["log", "log.mark", "digest"]);
         cluster.run_on(id, "serve").assert_code(1);
-        cluster.run_on(id, "recover --force").assert_says(0, "the log begins later than the store ends");
+        if id == NODES[0] {
+            cluster.run_on(id, "recover --force").assert_says(0, "the log begins later than the store ends");
+        } else {
+            // That command was interrupted before the store had skipped the gap.
+            fs::write(cluster.file(id, "data").join("RECOVERING"), "").unwrap();
+        }
         cluster.restart(id).await;
         assert!(has(&cluster, id, "before").await && !has(&cluster, id, "after").await);
         assert!(put(&cluster, id, "next").await > given_out + 1_000_000);
