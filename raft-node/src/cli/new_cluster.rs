@@ -15,6 +15,7 @@ use raft_core::NodeId;
 
 use super::node_or_client::{self, NodeOrClient};
 use super::{ClientArgs, Done, OfflineArgs, commands, offline, parse_duration};
+use crate::daemon::layout;
 
 #[derive(Debug, Args)]
 pub(super) struct NewClusterArgs {
@@ -56,7 +57,7 @@ pub(super) fn run(args: &NewClusterArgs) -> Result<Done> {
         ensure!(args.without.is_empty(), "--without needs a client's file: the form for one node asks no other");
         offline::prepare(&node)
     };
-    if let Some(folder) = args.data_dir.as_deref().and_then(local::folder_in_etcd_mode) {
+    if let Some(folder) = args.data_dir.as_deref().and_then(layout::folder_in_etcd_mode) {
         prepare_local()?;
         return local::request(&folder, args.json);
     }

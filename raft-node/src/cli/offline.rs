@@ -41,8 +41,7 @@ pub(super) fn config(args: &OfflineArgs, calls: [&str; 2]) -> Result<NodeConfig>
 /// The same for a command that reads a node's data. If the node is started as etcd, those are in the folder `member`.
 pub(super) fn config_with_data(args: &OfflineArgs, calls: [&str; 2]) -> Result<NodeConfig> {
     let mut config = config(args, calls)?;
-    let folder = config.data_dir.join(layout::MEMBER);
-    if folder.join(layout::IDENTITY).exists() {
+    if let Some(folder) = layout::folder_in_etcd_mode(&config.data_dir) {
         config.data_dir = folder;
     }
     Ok(config)

@@ -6,8 +6,8 @@ use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail};
-use raft_node::config::flags::NEW_CLUSTER;
 use raft_node::config::{LogFormat, NodeConfig, Overrides};
+use raft_node_runtime::startup::Outcome;
 use tokio::runtime;
 use tracing::dispatcher::{self, Dispatch};
 use tracing_appender::non_blocking::{NonBlockingBuilder, WorkerGuard};
@@ -19,7 +19,7 @@ use tracing_subscriber::util::SubscriberInitExt as _;
 use super::etcd_log::WithEtcdFields;
 use super::settings::Settings;
 use super::{Done, ServeArgs, limits, offline, output, parent};
-use crate::daemon::{self, End, new_cluster, signals, writable};
+use crate::daemon::{self, End, signals, start, writable};
 
 /// The variable that a process sets when it starts itself again.
 const RESTARTED: &str = "RAFT_REPAIR_RESTART";
@@ -78,18 +78,20 @@ pub(super) fn launch(
 /// `serve --check`: reads what a start would read before it opens the data, and says what the start would do.
 fn report(config: &NodeConfig) -> Result<Done> {
     let NodeConfig { id, cluster, data_dir, listen, .. } = config;
+    let outcome = start::plan(config, false)?.outcome;
     for warning in daemon::check(config)? {
         output::hint(&format!("warning: {warning}"));
     }
     let dir = data_dir.display();
     writable::check(data_dir, &[])?;
-    let start = if new_cluster::has_log(config) && !data_dir.join(NEW_CLUSTER).exists() {
-        "go on with the data that it has".to_owned()
-    } else if config.join {
-        "wait to be added to a cluster (`raft-node new-cluster` bootstraps one)".to_owned()
-    } else {
-        let ids: Vec<_> = config.peers.keys().map(ToString::to_string).collect();
-        format!("begin a cluster with the voters {}", ids.join(", "))
+    let start = match outcome {
+        Outcome::Bootstrap { .. } => {
+            let ids: Vec<_> = config.peers.keys().map(ToString::to_string).collect();
+            format!("begin a cluster with the voters {}", ids.join(", "))
+        }
+        Outcome::Join => "wait to be added to a cluster (`raft-node new-cluster` bootstraps one)".to_owned(),
+        Outcome::Refuse(_) => "repair itself or exit, because a fault is on record there".to_owned(),
+        _ => "go on with the data that it has".to_owned(),
     };
     output::text(&format!(
         "The configuration is valid. Node {id} of `{cluster}` would listen on {listen}, use {dir}, and {start}."

@@ -47,7 +47,6 @@ pub mod flags {
     };
 
     pub use super::etcd::{MAX_CONNECTIONS, MAX_REQUEST_BYTES};
-    pub use super::node::NEW_CLUSTER;
     pub use super::path::{check_path, is_descriptor, is_stream};
     pub use super::text::{is_key_material, read as read_text, visible};
     pub use super::value::parse_time;

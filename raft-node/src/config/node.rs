@@ -12,16 +12,14 @@ use raft_node_api::MemberInfo;
 use raft_node_kv::{KvOptions, MAX_KEY_BYTES, MAX_VALUE_BYTES};
 use raft_node_runtime::cluster::address::{is_same, parse_listen_address, parse_peer_address};
 use raft_node_runtime::server::ServiceLimits;
-use raft_node_runtime::{INFLIGHT_BYTES, SnapshotPolicy, layout, suited};
+use raft_node_runtime::startup::{Marker, Stored};
+use raft_node_runtime::{INFLIGHT_BYTES, SnapshotPolicy, suited};
 use raft_storage::{Engine, JournalOptions};
 use serde::Deserialize;
 
 use super::etcd::{EtcdConfig, EtcdSection};
 use super::value::{Id, count, millis, optional_word, rate, size, switch, word};
 use super::{Access, ConfigError, Content, Naming, Source, TlsFiles, Variables};
-
-/// With this file in its data directory, the program begins a cluster in spite of `node.join`.
-pub const NEW_CLUSTER: &str = layout::NEW_CLUSTER;
 
 /// Bytes that a command needs besides its key and value, at most.
 const COMMAND_OVERHEAD: usize = 64;
@@ -396,11 +394,11 @@ impl NodeConfig {
         Self::validate(&source, source.parse(text)?, overrides, |_| false)
     }
 
-    /// The settings of the program: variables override the file, if there is one, and [`NEW_CLUSTER`] counts.
+    /// The settings of the program: variables override the file, if there is one, and a file `NEW_CLUSTER` counts.
     #[doc(hidden)]
     pub fn of_program(file: Option<&Path>, variables: Variables, overrides: Overrides) -> Result<Self, ConfigError> {
         let source = Source { file, variables: variables.checked(file)? };
-        Self::validate(&source, source.read()?, overrides, |data_dir| data_dir.join(NEW_CLUSTER).exists())
+        Self::validate(&source, source.read()?, overrides, has_request)
     }
 
     /// Like [`of_program`](Self::of_program), with the `text` of a file that has been read.
@@ -412,7 +410,7 @@ impl NodeConfig {
         overrides: Overrides,
     ) -> Result<Self, ConfigError> {
         let source = Source { file, variables: variables.checked(file)? };
-        Self::validate(&source, source.parse(text)?, overrides, |data_dir| data_dir.join(NEW_CLUSTER).exists())
+        Self::validate(&source, source.parse(text)?, overrides, has_request)
     }
 
     /// The settings for all connections of this node.
@@ -464,9 +462,7 @@ impl NodeConfig {
         let mut peers = match peers.is_empty() {
             true if join => BTreeMap::new(),
             true if joins_by_itself => {
-                let problem = format!(
-                    "must name every node with which the cluster begins, since the data directory has the file {NEW_CLUSTER}"
-                );
+                let problem = "must name every node with which the cluster begins, since the data directory has the file NEW_CLUSTER";
                 return Err(source.invalid("peers", problem));
             }
             true => {
@@ -547,6 +543,11 @@ impl NodeConfig {
             log,
         })
     }
+}
+
+/// Whether the server bootstraps a cluster in spite of `node.join`.
+fn has_request(data_dir: &Path) -> bool {
+    Stored::read(data_dir).has(Marker::NewCluster)
 }
 
 impl RaftSection {

@@ -1,13 +1,11 @@
 //! What a node does only in place of etcd: it tells systemd and the log when it serves, and ends when it cannot be a member.
 
-use std::fs;
 use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Result, bail};
 use futures_util::future::join_all;
 use raft_core::{NodeId, Status};
-use raft_net::durable;
 use raft_net::hosts::{OtherCluster, Statement};
 use raft_node::Raft;
 use raft_node::client::protocol::NodeStatus;
@@ -19,13 +17,13 @@ use raft_node_cluster::monitoring::Application as _;
 use raft_node_runtime::cluster::status;
 use raft_node_runtime::founding::rules;
 use raft_node_runtime::repair::Repair;
+use raft_node_runtime::startup::Marker;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
 use super::advice::AS_ETCD;
 use super::application::KvApplication;
-use super::layout::OTHER_CLUSTER;
-use super::{member_names, systemd};
+use super::{member_names, start, systemd};
 
 const INTERVAL: Duration = Duration::from_millis(200);
 const ASK_TIMEOUT: Duration = Duration::from_secs(2);
@@ -51,16 +49,6 @@ pub(crate) async fn status_as_member(
     status::fetch(&forwarder, other.node, Instant::now() + ASK_TIMEOUT).await.map_err(|miss| miss.to_string())
 }
 
-fn has_other_cluster(NodeConfig { id, data_dir, .. }: &NodeConfig, caller: &str) -> anyhow::Error {
-    anyhow::anyhow!(
-        "this node has begun a new cluster, but the member at {caller} knows it as one of its own: was its disk lost? To \
-         return to that cluster, run `etcdctl member remove` for it there, {}. To keep the new one, stop the former \
-         members, and delete {}",
-        AS_ETCD.join(*id),
-        data_dir.join(OTHER_CLUSTER).display()
-    )
-}
-
 /// Does nothing for a node that is not started as etcd.
 pub(super) struct InPlaceOfEtcd {
     config: NodeConfig,
@@ -69,15 +57,11 @@ pub(super) struct InPlaceOfEtcd {
 }
 
 impl InPlaceOfEtcd {
-    /// Fails once a member of another cluster has called. Otherwise each start would serve the wrong data for a moment.
-    pub(super) fn new(config: &NodeConfig) -> Result<Self> {
-        if let Ok(caller) = fs::read_to_string(config.data_dir.join(OTHER_CLUSTER)) {
-            return Err(has_other_cluster(config, &raft_net::harmless(caller.trim())));
-        }
-        Ok(InPlaceOfEtcd { config: config.clone(), caller: watch::Sender::default() })
+    pub(super) fn new(config: &NodeConfig) -> Self {
+        InPlaceOfEtcd { config: config.clone(), caller: watch::Sender::default() }
     }
 
-    /// Notes such a caller, and says why the names differ. The second part of a name is a hash of the founders.
+    /// Notes a caller from another cluster, and says why the names differ. The second part of a name is a hash of the founders.
     pub(super) fn other_cluster(&self) -> OtherCluster {
         let founders = |cluster: &str| cluster.split('-').nth(1).map(str::to_owned);
         let (own, last) = (founders(&self.config.cluster), self.caller.clone());
@@ -176,11 +160,10 @@ impl InPlaceOfEtcd {
         let leader = status_of_leader(&self.config, drop_in, *id, caller.clone()).await;
         let is_own_address = |address: &str| is_same_address(address, &drop_in.address);
         if leader.is_some_and(|leader| rules::stops_lone_founder(&leader, is_own_address)) {
-            let line = format!("{}\n", caller.address);
-            if let Err(error) = durable::write(&data_dir.join(OTHER_CLUSTER), line, durable::ORDINARY) {
-                tracing::warn!(%error, "cannot write the file {OTHER_CLUSTER}");
+            if let Err(error) = Marker::OtherCluster.write(data_dir, &caller.address) {
+                tracing::warn!("{error}");
             }
-            return Err(has_other_cluster(&self.config, &caller.address));
+            return Err(start::other_cluster(&self.config, &caller.address));
         }
         Ok(())
     }

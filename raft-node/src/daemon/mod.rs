@@ -10,7 +10,7 @@ pub(crate) mod signals;
 mod systemd;
 
 mod advice;
-pub(crate) mod new_cluster;
+mod new_cluster;
 mod schemes;
 pub(crate) mod writable;
 
@@ -20,6 +20,8 @@ mod application;
 pub(crate) mod remedy;
 
 pub(crate) mod stopped;
+
+pub(crate) mod start;
 
 mod damage;
 mod drop_in;
@@ -34,5 +36,6 @@ mod node;
 pub(crate) mod bootstrap;
 
 pub(crate) use errors::told;
-pub(crate) use node::{check, refuse_etcd_data, refuse_replica, run};
+pub(crate) use node::{check, run};
 pub(crate) use repair::End;
+pub(crate) use start::{refuse_etcd_data, refuse_replica};

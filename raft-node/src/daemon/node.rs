@@ -15,7 +15,7 @@ use raft_node_kv::commands::Phase;
 use raft_node_kv::service::{Bootstrap, KvService, Rules};
 use raft_node_runtime::NodeSettings;
 use raft_node_runtime::repair::{Repair, Repairs};
-use raft_node_runtime::startup::{Marker, Stored};
+use raft_node_runtime::startup::{Interrupted, Marker, Outcome};
 use raft_storage::Identity;
 use tokio::sync::{oneshot, watch};
 
@@ -25,20 +25,15 @@ use super::drop_in::InPlaceOfEtcd;
 use super::repair::{self, End};
 use super::services::{self, Services};
 use super::signals::Signals;
-use super::{advice, damage, layout, new_cluster, recovery, secret_peers};
-
-const START_A_REPLICA: &str = "its own program calls `ReplicaBuilder::start` or `ShardsBuilder::start`";
+use super::{advice, damage, layout, new_cluster, recovery, secret_peers, start};
 
 /// Runs a node until it is told to stop, fails, or is to start again. `joins` is whether the command line says so.
 pub(crate) async fn run(mut config: NodeConfig, joins: bool, signals: Signals) -> Result<End> {
-    refuse_replica(&config, START_A_REPLICA)?;
-    refuse_etcd_data(&config)?;
+    let obsolete = start::plan(&config, joins)?.obsolete;
     config.tcp = listens_on_tcp(&config)?;
-    if joins {
-        new_cluster::unmark(&config.data_dir)?;
-    }
-    let in_place = InPlaceOfEtcd::new(&config)?;
+    let in_place = InPlaceOfEtcd::new(&config);
     let certificates = Certificates::load(&config, Some(in_place.other_cluster()))?;
+    obsolete.into_iter().try_for_each(|marker| marker.delete(&config.data_dir))?;
     let repairs = if config.repair { Repairs::WithRestarts } else { Repairs::Never };
     let repair = Repair::open(&config.data_dir, layout::LAYOUT, &config.cluster, config.id, repairs)?;
     config.join |= repair.joins();
@@ -65,8 +60,6 @@ struct Parts<'a> {
 
 /// Reads the certificates that a start would read, and returns what it would warn of.
 pub(crate) fn check(config: &NodeConfig) -> Result<Vec<String>> {
-    refuse_replica(config, START_A_REPLICA)?;
-    refuse_etcd_data(config)?;
     listens_on_tcp(config)?;
     check_certificates(config)
 }
@@ -95,44 +88,18 @@ pub(crate) fn check_certificates(config: &NodeConfig) -> Result<Vec<String>> {
     Ok([Certificates::load(config, None)?.warnings(), services::check(config)?].concat())
 }
 
-/// Fails if the data directory has the folder `member` of etcd, or of a node in its place. A node would begin empty there.
-pub(crate) fn refuse_etcd_data(config: &NodeConfig) -> Result<()> {
-    let folder = config.data_dir.join(layout::MEMBER);
-    anyhow::ensure!(
-        !folder.join(layout::IDENTITY).exists(),
-        "{} holds the data of a node that is started as etcd: use `raft-node etcd`, or another data directory",
-        folder.display()
-    );
-    anyhow::ensure!(
-        !["snap", "wal"].iter().any(|name| folder.join(name).is_dir()),
-        "{} holds the data of etcd: `raft-node etcd` converts them. Or give `raft-node restore` a snapshot of etcd, and \
-         another data directory",
-        folder.display()
-    );
-    Ok(())
-}
-
-/// Fails, with this `advice`, if the data directory says that its state machine is not the key-value store.
-pub(crate) fn refuse_replica(config: &NodeConfig, advice: &str) -> Result<()> {
-    let file = config.data_dir.join(layout::REPLICA);
-    anyhow::ensure!(
-        !file.exists(),
-        "the data directory is that of a `Replica` or of `Shards`, as {} says, and has no key-value store: {advice}",
-        file.display()
-    );
-    Ok(())
-}
-
 async fn serve(config: &NodeConfig, parts: Parts<'_>, Signals { mut stop, reload }: Signals) -> Result<End> {
     let Parts { settings, repair, monitoring, in_place, certificates } = parts;
     let data_dir = config.data_dir.clone();
-    let has_request = new_cluster::starts_with_request(config);
-    let mut services = Services::prepare(config)?;
+    // A repair may have set files aside since the first plan.
+    let outcome = start::plan(config, false)?.outcome;
+    let has_request = outcome == Outcome::Bootstrap { is_requested: true };
+    let mut services = Services::prepare(config, outcome)?;
     if let Some(address) = config.metrics_listen {
         monitoring.listen(address).await.with_context(|| format!("cannot listen at `metrics.listen`, {address}"))?;
     }
     services.serve_probes(monitoring.findings())?;
-    let starting = start(config, settings, repair.clone(), monitoring, &services);
+    let starting = launch(config, outcome, settings, repair.clone(), monitoring, &services);
     let (node, application) = tokio::select! {
         started = starting => started?,
         // Reading a large log or restoring a snapshot can take minutes. No request has been answered yet, so the node
@@ -185,12 +152,12 @@ async fn serve(config: &NodeConfig, parts: Parts<'_>, Signals { mut stop, reload
 }
 
 /// Opens the store on a thread of its own, so that signals and `/health` are answered meanwhile.
-async fn open_store(config: &NodeConfig) -> Result<KvStore> {
+async fn open_store(config: &NodeConfig, outcome: Outcome) -> Result<KvStore> {
     let identity = KvIdentity { cluster: config.cluster.clone(), node: config.id };
     let config = config.clone();
     let open = move || {
         layout::prepare(&config.data_dir)?;
-        if Stored::read(&config.data_dir).has(Marker::Recovering) {
+        if outcome == Outcome::Finish(Interrupted::Recovery) {
             recovery::finish_interrupted(&config)?;
         }
         Ok(KvStore::open(config.data_dir.join(layout::KV), &identity, &config.kv)?)
@@ -200,8 +167,9 @@ async fn open_store(config: &NodeConfig) -> Result<KvStore> {
     store.await.context("the thread that opens the store is gone")?
 }
 
-async fn start(
+async fn launch(
     config: &NodeConfig,
+    outcome: Outcome,
     mut settings: NodeSettings,
     repair: Repair,
     monitoring: &Monitoring,
@@ -212,7 +180,7 @@ async fn start(
             "the certificate for peers does not name the host of this member's peer URL, so they will refuse it"
         );
     }
-    let store = open_store(config).await?;
+    let store = open_store(config, outcome).await?;
     let watched = store.monitor();
     settings.scrub_also = Some(Box::new(store.scrub()));
     if config.etcd.is_some() || watched.progress().borrow().phase != Phase::Off {
@@ -236,11 +204,12 @@ async fn start(
     if let Some(told) = told.filter(|told| told.ip() == address.ip() && told.port() != address.port()) {
         tracing::warn!(%told, %address, "the others are told another port than the one where this node listens: see `advertise`, or its own entry in `[peers]`");
     }
-    if let Err(error) = new_cluster::end_first_start(&config.data_dir) {
+    // The log has the node's role by now.
+    if let Err(error) = Marker::FirstStart.delete(&config.data_dir) {
         raft.shutdown();
         // If the node has failed by itself, that is the cause.
         raft.stopped().await.context("the node has stopped")?;
-        return Err(error);
+        return Err(error.into());
     }
     tracing::info!(%address, node = %id, cluster = config.cluster, version = env!("CARGO_PKG_VERSION"), "ready");
     if raft.status().await.is_ok_and(|status| status.membership.members().is_empty()) {

@@ -14,12 +14,12 @@ use raft_node_kv::commands::Failure;
 use raft_node_kv::commands::Phase;
 use raft_node_kv::service::{Announcement, Duties, KvService};
 use raft_node_runtime::repair::Repair;
+use raft_node_runtime::startup::Outcome;
 use tokio::sync::Notify;
 
 use super::application::KvApplication;
 use super::certificates::Certificates;
 use super::checks::StoreComparison;
-use super::new_cluster;
 
 /// Made before the node starts, so that a port that is taken or a wrong certificate changes nothing.
 pub(super) struct Services {
@@ -67,7 +67,7 @@ fn announcement(config: &NodeConfig) -> Announcement {
 }
 
 impl Services {
-    pub(super) fn prepare(config: &NodeConfig) -> Result<Self> {
+    pub(super) fn prepare(config: &NodeConfig, outcome: Outcome) -> Result<Self> {
         let certificates = port_certificates(config)?;
         for warning in access_warnings(config) {
             tracing::warn!("{warning}");
@@ -75,7 +75,7 @@ impl Services {
         let (retention, election_timeout) = (config.history_retention, config.raft.election_timeout);
         let duties = Duties {
             url: None,
-            founded: !config.join && !new_cluster::has_log(config) || new_cluster::starts_with_request(config),
+            founded: matches!(outcome, Outcome::Bootstrap { .. }),
             retention,
             kept_revisions: config.drop_in.as_ref().and_then(|drop_in| drop_in.kept_revisions),
             takes_native_clients: config.drop_in.is_none(),

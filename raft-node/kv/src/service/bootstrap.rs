@@ -3,14 +3,14 @@
 //! The request becomes the file `NEW_CLUSTER`, like one that is made on the node's machine. The program then acts on that.
 
 use std::collections::BTreeMap;
+use std::io;
 use std::path::{Path, PathBuf};
-use std::{fs, io};
 
 use raft_core::{LogIndex, NodeId};
-use raft_net::durable;
 use raft_node_api::protocol::Response;
 use raft_node_runtime::request_log::Requester;
-use raft_node_runtime::{Raft, audit, layout};
+use raft_node_runtime::startup::Marker;
+use raft_node_runtime::{Raft, audit};
 
 /// What a node needs for such a request.
 #[derive(Clone, Debug)]
@@ -24,9 +24,8 @@ impl Bootstrap {
     /// Durably asks the node with this data directory to bootstrap a cluster, as one of the initial members.
     pub fn write_request(data_dir: &Path) -> io::Result<()> {
         let text = "This file lets the node bootstrap a cluster with its peers. The node deletes it once it has done that.\n\
-                    Never put it back once the cluster has run.\n";
-        let file = data_dir.join(layout::NEW_CLUSTER);
-        fs::write(&file, text).and_then(|()| durable::sync(&file))
+                    Never put it back once the cluster has run.";
+        Marker::NewCluster.write(data_dir, text)
     }
 
     /// The response to the request of the `client` with this name, which may administer the cluster.
@@ -56,6 +55,6 @@ impl Bootstrap {
         let data_dir = self.data_dir.clone();
         let written = tokio::task::spawn_blocking(move || Self::write_request(&data_dir)).await;
         let written = written.map_err(|_| Response::ShuttingDown)?;
-        written.map_err(|error| refusal(&format!("cannot write in its data directory: {error}")))
+        written.map_err(|error| refusal(&error.to_string()))
     }
 }

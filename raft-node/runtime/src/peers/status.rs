@@ -7,7 +7,7 @@
 //! their disks could elect each other, without the nodes that still have the log.
 //!
 //! A founder that does not answer may be the one that has the log. So a node without any data waits for all founders,
-//! unless the operator has [asked for a new cluster](crate::layout::NEW_CLUSTER). A lone founder has nobody to ask, and
+//! unless the operator has [asked for a new cluster](crate::startup::Marker::NewCluster). A lone founder has nobody to ask, and
 //! listens for members that it may have had.
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 
 use super::cause::Cause;
 use crate::base::files::layout::{self, Layout};
+use crate::startup::{Marker, Stored};
 use crate::workers::data_dir::move_own;
 
 /// Begins the name of a folder with files that are set aside.
@@ -16,11 +17,12 @@ const MOST_FOLDERS: usize = 2;
 
 /// Checks that a node which has stopped for this `cause` may be rebuilt in its directory.
 pub(super) fn check(dir: &Path, cause: &Cause) -> Result<(), String> {
-    if matches!(cause, Cause::Divergence(_)) || dir.join(layout::DIVERGED).symlink_metadata().is_ok() {
+    let stored = Stored::read(dir);
+    if matches!(cause, Cause::Divergence(_)) || stored.has(Marker::Diverged) {
         return Err("there are two histories, and a person has to choose".to_owned());
     }
     // The disk was full. The cause may have been a conflict.
-    if dir.join(layout::DAMAGED).metadata().is_ok_and(|record| record.len() == 0) {
+    if stored.markers.get(&Marker::Damaged).is_some_and(String::is_empty) {
         return Err("the file DAMAGED does not say what was found".to_owned());
     }
     if !fs::read_dir(dir.join(layout::LOG)).is_ok_and(|mut files| files.next().is_some()) {

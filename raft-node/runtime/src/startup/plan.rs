@@ -22,7 +22,7 @@ use crate::base::files::marker::Marker;
 use crate::base::files::stored::{EtcdFolder, LogState, Role, Stored};
 
 /// What the settings ask of a start.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Request {
     /// Who starts.
@@ -142,7 +142,7 @@ pub enum Refusal {
     OtherCluster,
     /// Corruption or a divergence is on record. A repair may follow.
     Fault,
-    /// The same, but no repair may follow: the operator wants to continue with these very data.
+    /// The same, but no repair may follow: `--force-new-cluster` is armed, and would act on the repaired member.
     ForcedWithFault,
 }
 
@@ -184,6 +184,7 @@ pub fn plan(stored: &Stored, request: &Request) -> Start {
 /// What keeps a start from using the directory as it is.
 fn obstacle(stored: &Stored, mode: Mode) -> Option<Outcome> {
     let has_fault = stored.has(Marker::Damaged) || stored.has(Marker::Diverged);
+    let is_armed = |flags| matches!(force(stored, flags), Force::Spend | Force::Recover);
     let refusal = match mode {
         Mode::Etcd(_) if stored.has(Marker::Converting) => return Some(Outcome::Finish(Interrupted::Conversion)),
         Mode::Etcd(_) if stored.has(Marker::Moving) => return Some(Outcome::Finish(Interrupted::Move)),
@@ -191,7 +192,7 @@ fn obstacle(stored: &Stored, mode: Mode) -> Option<Outcome> {
         Mode::Native { .. } if stored.etcd == EtcdFolder::Member => Refusal::EtcdMember,
         Mode::Native { .. } if stored.etcd == EtcdFolder::Data => Refusal::EtcdData,
         Mode::Native { .. } | Mode::Etcd(_) if stored.has(Marker::OtherCluster) => Refusal::OtherCluster,
-        Mode::Etcd(flags) if has_fault && force(stored, flags) == Force::Recover => Refusal::ForcedWithFault,
+        Mode::Etcd(flags) if has_fault && is_armed(flags) => Refusal::ForcedWithFault,
         _ if has_fault => Refusal::Fault,
         _ => return None,
     };

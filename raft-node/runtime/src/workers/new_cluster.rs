@@ -1,25 +1,15 @@
-//! The file by which an operator asks for a new cluster.
-//!
-//! It lies in the data directory, so a disk that is lost takes it along. It is deleted once the node has an entry, so
-//! a first start that fails or is stopped can be repeated.
+//! What the log's writer and a start do about an operator's [request for a new cluster](Marker::NewCluster).
 
 use std::path::Path;
-use std::{fs, io};
 
 use raft_core::GroupId;
-use raft_net::durable;
 use raft_storage::{RecoveredLog, Storage, StorageError, Store};
 
-use crate::base::files::layout::NEW_CLUSTER;
+use crate::base::files::marker::Marker;
 
-/// Deletes the file durably, if it is there.
+/// Deletes the request durably, if there is one.
 pub(crate) fn delete(data_dir: &Path) -> Result<(), StorageError> {
-    let file = data_dir.join(NEW_CLUSTER);
-    let deleted = match fs::remove_file(&file) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-        deleted => deleted.and_then(|()| durable::sync_name(&file)),
-    };
-    deleted.map_err(|error| StorageError::engine("delete the file NEW_CLUSTER", error))
+    Marker::NewCluster.delete(data_dir).map_err(|error| StorageError::engine("end the bootstrap", error))
 }
 
 /// Lets a node become a founder that was started to join a cluster, and has never heard from one.

@@ -7,6 +7,7 @@ use anyhow::{Result, ensure};
 use raft_core::NodeId;
 use raft_node::client::ClientConfig;
 use raft_node::config::NodeConfig;
+use raft_node_runtime::startup::{Marker, Stored};
 
 use super::file::Format;
 use crate::cli::node_or_client::NodeOrClient;
@@ -77,8 +78,7 @@ impl Origin {
 fn started_as_etcd(dir: &Path) -> Result<Option<Directory>> {
     use crate::daemon::bootstrap::Identity;
 
-    let folder = dir.join(layout::MEMBER);
-    let path = if folder.join(layout::IDENTITY).exists() { folder.clone() } else { dir.to_owned() };
+    let path = layout::folder_in_etcd_mode(dir).unwrap_or_else(|| dir.to_owned());
     let Some(Identity { cluster, id, peers, .. }) = Identity::read(&path)? else { return Ok(None) };
     ensure!(
         !stopped::is_running(&path),
@@ -86,7 +86,7 @@ fn started_as_etcd(dir: &Path) -> Result<Option<Directory>> {
         dir.display()
     );
     ensure!(
-        !path.join(layout::CONVERTING).exists() && !folder.join(layout::MOVING).exists(),
+        !Stored::read(&path).has(Marker::Converting) && !Stored::read(&dir.join(layout::MEMBER)).has(Marker::Moving),
         "a start of the member was interrupted while it changed {}: start it once more",
         dir.display()
     );

@@ -11,6 +11,7 @@ use anyhow::{Context as _, Result, ensure};
 use raft_core::{LogIndex, NodeId, SnapshotMeta};
 use raft_node::kv::{KvIdentity, KvOptions, KvStore};
 use raft_node::{Damage, Divergence, Replies, StateMachine as _};
+use raft_node_runtime::startup::{Marker, Stored};
 use raft_node_runtime::{NodeSettings, Reserve, StoppedNode, View};
 use raft_storage::{Engine, Identity};
 
@@ -47,7 +48,7 @@ fn recorded_fault(dir: &Path) -> Option<String> {
     if let Err(divergence) = Divergence::check(dir) {
         return Some(format!("it has stopped, since {}", divergence.cause));
     }
-    if dir.join(layout::OTHER_CLUSTER).exists() {
+    if Stored::read(dir).has(Marker::OtherCluster) {
         return Some("it has begun a cluster although another one has it as a member".to_owned());
     }
     let damage = [dir.to_owned(), dir.join(layout::KV)].into_iter().find_map(|dir| Damage::check(&dir).err())?;
@@ -135,7 +136,7 @@ fn list(dir: &Path) -> io::Result<Vec<Listed>> {
                 let child = entry?.file_name();
                 // The folder of the snapshots may have files of others, and even this backup.
                 let is_foreign = name == Path::new(layout::SNAPSHOTS) && !is_snapshot(child.as_encoded_bytes());
-                if !is_foreign && child != layout::DAMAGED {
+                if !is_foreign && child != Marker::Damaged.name() {
                     unvisited.push(name.join(child));
                 }
             }

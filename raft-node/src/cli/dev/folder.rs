@@ -95,9 +95,9 @@ impl Folder {
             write(&self.file(id, "toml"), &(templates.node(id, &format!("node-{id}.data"), listen, &more) + &etcd))?;
             let data_dir = self.file(id, "data");
             if self.nodes.is_none() && !data_dir.exists() {
-                let marked =
-                    durable::create_dir_all(&data_dir, 0o700).and_then(|()| Bootstrap::write_request(&data_dir));
-                marked.with_context(|| format!("cannot write in {}", data_dir.display()))?;
+                durable::create_dir_all(&data_dir, 0o700)
+                    .with_context(|| format!("cannot make {}", data_dir.display()))?;
+                Bootstrap::write_request(&data_dir)?;
             }
         }
         write(&self.client_file(), &templates.client())

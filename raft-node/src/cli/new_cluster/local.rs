@@ -1,33 +1,29 @@
 //! Asks one node for a new cluster, with a file in its data directory.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use anyhow::{Context as _, Result, ensure};
 use raft_core::LogIndex;
 use raft_node::config::NodeConfig;
 use raft_node_kv::service::Bootstrap;
+use raft_node_runtime::startup::{LogState, Marker, Stored};
 use serde_json::json;
 
 use crate::cli::exit::ClusterExists;
 use crate::cli::{Done, output};
-use crate::daemon::{layout, new_cluster, refuse_etcd_data, refuse_replica, stopped};
-
-/// The folder with the files of a member that was started as etcd, which has no configuration file.
-pub(super) fn folder_in_etcd_mode(data_dir: &Path) -> Option<PathBuf> {
-    let folder = data_dir.join(layout::MEMBER);
-    folder.join(layout::IDENTITY).exists().then_some(folder)
-}
+use crate::daemon::start::START_A_REPLICA;
+use crate::daemon::{layout, refuse_etcd_data, refuse_replica, stopped};
 
 /// Fails unless a node with these settings could bootstrap a cluster.
 pub(super) fn check(config: &NodeConfig) -> Result<()> {
-    refuse_replica(config, "its own program calls `ReplicaBuilder::start` or `ShardsBuilder::start`")?;
+    refuse_replica(config, START_A_REPLICA)?;
     refuse_etcd_data(config)?;
     ensure!(
         !config.initial_members.is_empty(),
         "`[peers]` must name every node with which the cluster begins, node {} included",
         config.id
     );
-    if new_cluster::has_log(config) && !stopped::is_running(&config.data_dir) {
+    if Stored::read(&config.data_dir).log != LogState::Missing && !stopped::is_running(&config.data_dir) {
         ensure!(stopped::node(config)?.status().last_log.index == LogIndex::ZERO, has_cluster(&config.data_dir));
     }
     Ok(())
@@ -44,9 +40,8 @@ pub(super) fn request(dir: &Path, json: bool) -> Result<Done> {
     } else {
         "Start the node: it"
     };
-    let file = dir.join(layout::NEW_CLUSTER);
-    Bootstrap::write_request(dir).with_context(|| format!("cannot write {}", file.display()))?;
-    let file = file.display().to_string();
+    Bootstrap::write_request(dir)?;
+    let file = Marker::NewCluster.path(dir).display().to_string();
     if json {
         output::json(&json!({ "file": file }))?;
     } else {

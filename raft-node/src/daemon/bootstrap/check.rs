@@ -7,11 +7,12 @@ use raft_node::config::NodeConfig;
 use raft_node::config::drop_in::DropIn;
 use raft_node_cluster::monitoring::text::size;
 use raft_node_etcd::files::{Database, Directory, Error, FOLDER, Inspection, SNAP, WAL};
+use raft_node_runtime::startup::{Force, Interrupted, LogState, Outcome, Refusal, Role, Setup, plan};
 
-use super::data_dir::{self, DataDir};
-use super::{convert, first_start, refusal};
+use super::found::{self, Found};
+use super::{convert, data_dir};
 use crate::daemon::certificates::Certificates;
-use crate::daemon::{layout, services, writable};
+use crate::daemon::{services, start, writable};
 
 /// What a dry run has found.
 #[derive(Debug, Default)]
@@ -67,40 +68,54 @@ impl Report {
         let warnings = self.take(services::check(config));
         self.warnings.extend(warnings.unwrap_or_default());
 
-        let dir = &config.data_dir;
-        self.take(writable::check(&data_dir::files_in(dir), &[SNAP, WAL]));
-        let has_peers = if convert::is_interrupted(dir) {
-            self.notes.push(format!("A start would first finish or undo the conversion in {}.", dir.display()));
-            false
-        } else {
-            match self.take(data_dir::classify(dir)) {
-                Some(DataDir::Empty) => self.check_first_start(dir, drop_in, has_snapshot),
-                Some(DataDir::OfEtcd) => self.check_conversion(&dir.join(FOLDER), drop_in, wal_dir, has_snapshot),
-                // Its start reads the flags anew.
-                Some(DataDir::OfMember { .. })
-                    if !drop_in.initial_names.is_empty() && !first_start::has_served(&data_dir::files_in(dir)) =>
-                {
-                    self.notes.push(format!("The member in {} has not served yet.", dir.display()));
-                    let others = drop_in.initial_peers.as_ref().map_err(|why| anyhow!("{why}"));
-                    self.take(others).is_some_and(|others| !others.is_empty())
-                }
-                Some(DataDir::OfMember { identity, .. }) => {
-                    self.notes.push(format!("{} has data of raft-node, which were not read.", dir.display()));
-                    let is_spent = data_dir::files_in(dir).join(layout::FORCED).exists();
-                    if drop_in.forces_new_cluster && is_spent {
-                        self.notes.push("--force-new-cluster is used up, so a start would ignore it.".to_owned());
-                    }
-                    identity.peers.len() > 1 && (!drop_in.forces_new_cluster || is_spent)
-                }
-                Some(DataDir::Unusable(why)) => {
-                    self.refusals.push(refusal::of(&why, dir));
-                    false
-                }
-                None => false,
-            }
-        };
-        if has_peers {
+        self.take(writable::check(&data_dir::files_in(&config.data_dir), &[SNAP, WAL]));
+        if self.check_directory(config, drop_in, wal_dir, has_snapshot) {
             self.take(drop_in.peer_trust.check().map_err(anyhow::Error::msg));
+        }
+    }
+
+    /// Returns whether the member would have peers.
+    fn check_directory(
+        &mut self,
+        config: &NodeConfig,
+        drop_in: &DropIn,
+        wal_dir: Option<&Path>,
+        has_snapshot: bool,
+    ) -> bool {
+        let dir = &config.data_dir;
+        let request = found::request(drop_in, false);
+        if let Some(work) = found::interrupted(dir, &request) {
+            let what = if work == Interrupted::Move { "the move of the files" } else { "or undo the conversion" };
+            self.notes.push(format!("A start would first finish {what} in {}.", dir.display()));
+            return false;
+        }
+        let Some(Found { mut stored, identity, .. }) = self.take(Found::read(dir)) else { return false };
+        // Opening the log would change its files.
+        if !stored.has_served && stored.log == LogState::Unread {
+            stored.log = LogState::Blank(Role::InitialMember);
+        }
+        let planned = plan(&stored, &request);
+        match (planned.outcome, planned.setup, identity) {
+            (Outcome::Refuse(why), _, identity) if why != Refusal::Fault || identity.is_none() => {
+                let mut config = config.clone();
+                config.data_dir = data_dir::files_in(dir);
+                self.refusals.push(start::refusal(&config, &stored, why));
+                false
+            }
+            (_, Setup::Convert, _) => self.check_conversion(&dir.join(FOLDER), drop_in, wal_dir, has_snapshot),
+            (_, _, None) => self.check_first_start(dir, drop_in, has_snapshot),
+            (_, Setup::TakeFlags, Some(_)) => {
+                self.notes.push(format!("The member in {} has not served yet.", dir.display()));
+                let others = drop_in.initial_peers.as_ref().map_err(|why| anyhow!("{why}"));
+                self.take(others).is_some_and(|others| !others.is_empty())
+            }
+            (_, _, Some(identity)) => {
+                self.notes.push(format!("{} has data of raft-node, which were not read.", dir.display()));
+                if planned.force == Force::Ignore {
+                    self.notes.push("--force-new-cluster is used up, so a start would ignore it.".to_owned());
+                }
+                identity.peers.len() > 1 && planned.force != Force::Recover
+            }
         }
     }
 

@@ -19,11 +19,12 @@ use raft_node_etcd::files::{DATABASE, Database, Directory, FOLDER, SNAP, V2Keys,
 use raft_node_etcd::url::{address_of, has_https};
 use raft_node_runtime::EmptyNode;
 use raft_node_runtime::repair::Repair;
+use raft_node_runtime::startup::{Marker, Stored};
 
 use super::data_dir::{is_mount_point, made_by_conversion, sync};
 use super::identity::{DEFAULT_ADDRESS, Identity};
 use super::placeholder;
-use crate::daemon::layout::{CONVERTING, IDENTITY, KEPT_FOR_ETCD};
+use crate::daemon::layout::{IDENTITY, KEPT_FOR_ETCD};
 use crate::daemon::{schemes, stopped};
 
 const THROUGH_A_SNAPSHOT: &str = "run `etcdctl snapshot save FILE` against etcd, and stop all members. On each, move the \
@@ -43,16 +44,12 @@ fn exists(dir: &Path, name: &str) -> bool {
     dir.join(name).symlink_metadata().is_ok()
 }
 
-/// Whether a conversion in this data directory was interrupted.
-pub(super) fn is_interrupted(dir: &Path) -> bool {
-    exists(dir, CONVERTING) || exists(&dir.join(FOLDER), CONVERTING)
+/// Finishes or undoes a conversion in the data directory `dir` that was interrupted.
+pub(super) fn settle(dir: &Path) -> Result<()> {
+    if Stored::read(dir).has(Marker::Converting) { settle_flat(dir) } else { settle_folder(&dir.join(FOLDER)) }
 }
 
-/// Finishes or undoes a conversion in the folder `member` that was interrupted.
-pub(super) fn settle(folder: &Path) -> Result<()> {
-    if !exists(folder, CONVERTING) {
-        return Ok(());
-    }
+fn settle_folder(folder: &Path) -> Result<()> {
     if !exists(&folder.join(KEPT_FOR_ETCD), SNAP) {
         return undo(folder);
     }
@@ -62,12 +59,9 @@ pub(super) fn settle(folder: &Path) -> Result<()> {
     finish(folder)
 }
 
-/// The same for a conversion by version 0.2.0. That made the node's files in the data directory itself, renamed the whole
+/// For a conversion by version 0.2.0. That made the node's files in the data directory itself, renamed the whole
 /// folder `member`, and then put the file `member` in its place.
-pub(super) fn settle_flat(dir: &Path) -> Result<()> {
-    if !exists(dir, CONVERTING) {
-        return Ok(());
-    }
+fn settle_flat(dir: &Path) -> Result<()> {
     if !exists(dir, KEPT_FOR_ETCD) {
         return undo(dir);
     }
@@ -81,8 +75,7 @@ pub(super) fn settle_flat(dir: &Path) -> Result<()> {
 
 fn unmark(dir: &Path) -> io::Result<()> {
     sync(dir)?;
-    fs::remove_file(dir.join(CONVERTING))?;
-    sync(dir)
+    Marker::Converting.delete(dir)
 }
 
 fn undo(dir: &Path) -> Result<()> {
@@ -150,7 +143,9 @@ pub(super) fn convert(mut config: NodeConfig, drop_in: &DropIn, progress: &impl 
 
     if let Err(error) = progress.while_reading(|| build(&config, &identity, &schemes, database, cluster_id, is_restore))
     {
-        settle(&dir)?;
+        if Stored::read(&dir).has(Marker::Converting) {
+            undo(&dir)?;
+        }
         return Err(error.context(unusable()));
     }
     let kept = dir.join(KEPT_FOR_ETCD);
@@ -232,10 +227,8 @@ fn build(
     is_restore: bool,
 ) -> Result<()> {
     let dir = &config.data_dir;
-    let text = "etcd's data are being converted. The next start finishes that, or begins anew.\n";
-    fs::write(dir.join(CONVERTING), text)
-        .and_then(|()| sync(dir))
-        .with_context(|| format!("cannot write in {}", dir.display()))?;
+    let text = "etcd's data are being converted. The next start finishes that, or begins anew.";
+    Marker::Converting.write(dir, text)?;
     identity.write(dir)?;
     schemes::write(config, known)?;
     let node = EmptyNode::new(stopped::settings(config), stopped::store(config)?);

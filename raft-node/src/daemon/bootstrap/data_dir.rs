@@ -10,11 +10,11 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result};
 use raft_node_etcd::files::{DATABASE, Directory, FOLDER};
-use raft_storage::Engine;
+use raft_node_runtime::startup::{LogState, Marker, Stored};
 
 use super::identity::Identity;
 use super::placeholder;
-use crate::daemon::{layout, new_cluster};
+use crate::daemon::layout;
 
 /// What a start finds in its data directory.
 #[derive(Debug, PartialEq, Eq)]
@@ -71,13 +71,14 @@ pub(super) fn is_mount_point(path: &Path) -> bool {
 
 /// A name in the data directory itself that is surely a node's. A folder `log` or `snapshots` may be anybody's.
 fn name_of_flat_data(dir: &Path) -> Option<&'static str> {
+    let stored = Stored::read(dir);
     let signs = [
-        (layout::LOG, Engine::found_in(dir.join(layout::LOG)).is_some()),
+        (layout::LOG, stored.log != LogState::Missing),
         (layout::KV, dir.join(layout::KV).join("CURRENT").exists()),
         (layout::IDENTITY, matches!(Identity::read(dir), Ok(Some(_)))),
-        (layout::MEMBER, dir.join(layout::MEMBER).is_file()),
-        (layout::DAMAGED, dir.join(layout::DAMAGED).is_file()),
-        (layout::DIVERGED, dir.join(layout::DIVERGED).is_file()),
+        (layout::MEMBER, stored.has_served),
+        (Marker::Damaged.name(), stored.has(Marker::Damaged)),
+        (Marker::Diverged.name(), stored.has(Marker::Diverged)),
     ];
     signs.into_iter().find(|(_, is_there)| *is_there).map(|(name, _)| name)
 }
@@ -107,7 +108,7 @@ pub(super) fn classify(dir: &Path) -> Result<DataDir> {
     let has_placeholder = placeholder::is_in(&folder)?;
     let has_database = !has_placeholder && folder.join(DATABASE).symlink_metadata().is_ok();
     let was_of_node = has_placeholder || placeholder::has_note(&folder) && !has_database;
-    if was_of_node && !folder.join(layout::IDENTITY).exists() && !has_data(&folder) {
+    if was_of_node && !Stored::read(&folder).has_identity && !has_data(&folder) {
         return Ok(DataDir::Unusable(Unusable::OnlyPlaceholder));
     }
     if has_database || Directory::has_log(&folder).with_context(|| format!("cannot read {}", folder.display()))? {
@@ -136,7 +137,7 @@ fn of_node(dir: &Path, files: &Path, has_database: bool) -> Result<DataDir> {
     let has_data = has_data(files);
     let mut kept = [files, dir].into_iter().map(|place| place.join(layout::KEPT_FOR_ETCD));
     Ok(match Identity::read(files)? {
-        Some(identity) if has_data || !new_cluster::is_marked(files) => {
+        Some(identity) if has_data || !Stored::read(files).asks_to_bootstrap() => {
             DataDir::OfMember { identity, lacks_database: has_data && !has_database }
         }
         None if has_data => DataDir::Unusable(Unusable::WithoutIdentity),

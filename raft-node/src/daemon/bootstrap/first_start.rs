@@ -11,28 +11,34 @@ use raft_core::LogIndex;
 use raft_node::StateMachine as _;
 use raft_node::config::NodeConfig;
 use raft_node::config::drop_in::{DropIn, PeerSchemes};
-use raft_node_runtime::founding;
 use raft_node_runtime::layout::LOST_AND_FOUND;
+use raft_node_runtime::startup::{LogState, Marker, Role, Stored};
 
 use super::data_dir::sync;
 use super::identity::Identity;
 use super::join::{self, IfSilent};
-use crate::daemon::{layout, new_cluster, schemes, stopped};
+use crate::daemon::{layout, schemes, stopped};
 
-/// Whether the member with these settings is blank. One whose files cannot be read is not.
-pub(super) fn is_blank(config: &NodeConfig) -> bool {
-    let dir = &config.data_dir;
-    let is_unused = || -> Result<bool> {
-        if !new_cluster::has_log(config) {
-            return Ok(stopped::store(config)?.applied() == LogIndex::ZERO && !dir.join(layout::MARK).exists());
-        }
-        let survivor = stopped::node(config)?;
-        let status = survivor.status();
+/// Finds out whether a member that has not served is blank, and notes that in what is `stored`. One whose files cannot be
+/// read is not.
+pub(super) fn read_log(config: &NodeConfig, mut stored: Stored) -> Stored {
+    if stored.has_served {
+        return stored;
+    }
+    if stored.log == LogState::Missing {
+        // The log may have been lost.
+        let is_unused = stopped::store(config).is_ok_and(|store| store.applied() == LogIndex::ZERO);
+        stored.has_served = !is_unused || stored.has_log_mark;
+    } else if let Ok(node) = stopped::node(config) {
+        let status = node.status();
+        let voters = status.membership.voters();
         // The only voter shows a vote for itself as soon as its log is opened.
-        let has_voted = status.voted_for.is_some() && status.membership.voters() != [status.id];
-        Ok(status.last_log.index == LogIndex::ZERO && !has_voted && survivor.shortfall().is_none())
-    };
-    !has_served(dir) && is_unused().unwrap_or(false)
+        let has_voted = status.voted_for.is_some() && voters != [status.id];
+        if status.last_log.index == LogIndex::ZERO && !has_voted && node.shortfall().is_none() {
+            stored.log = LogState::Blank(if voters.is_empty() { Role::Joiner } else { Role::InitialMember });
+        }
+    }
+    stored
 }
 
 /// The identity that the flags give to an initial member.
@@ -44,11 +50,6 @@ fn founder(drop_in: &DropIn, others: &[String]) -> Identity {
 /// start on, also to an initial member that still waits for the others.
 pub(super) fn is_initial_member(identity: &Identity, drop_in: &DropIn) -> bool {
     !drop_in.joins || drop_in.initial_peers.as_ref().is_ok_and(|others| identity.is_like(&founder(drop_in, others)))
-}
-
-/// Whether the member in `dir` has been part of a cluster. One that repairs itself has an empty log, but keeps these files.
-pub(super) fn has_served(dir: &Path) -> bool {
-    dir.join(layout::MEMBER).exists() || !founding::stored(dir).is_ok_and(|it| it.id().is_none())
 }
 
 /// Joins a cluster or bootstraps one, and stores the identity that the member has there. `blank` is the identity that a
@@ -88,9 +89,10 @@ pub(super) async fn run(config: &NodeConfig, drop_in: &DropIn, blank: Option<Ide
     let mut config = config.clone();
     identity.apply(&mut config);
     if drop_in.joins && is_new {
-        new_cluster::unmark(dir)?;
-    } else if !drop_in.joins && !new_cluster::has_log(&config) {
-        new_cluster::mark_first_start(dir).with_context(|| format!("cannot write in {}", dir.display()))?;
+        [Marker::NewCluster, Marker::FirstStart].into_iter().try_for_each(|marker| marker.delete(dir))?;
+    } else if !drop_in.joins && Stored::read(dir).log == LogState::Missing {
+        Marker::FirstStart
+            .write(dir, "This member is about to store the initial voters, and then deletes this file.")?;
     }
     schemes::write(&config, &known)?;
     identity.write(dir)?;
@@ -99,8 +101,13 @@ pub(super) async fn run(config: &NodeConfig, drop_in: &DropIn, blank: Option<Ide
 
 /// Deletes the files of a blank member that name its cluster or its id. The folders stay, since they may be mount points.
 fn discard(dir: &Path) -> io::Result<()> {
-    let files = [layout::MARK, layout::DIGEST, layout::FOUNDING, layout::NEW_CLUSTER].map(|name| dir.join(name));
-    files.iter().filter(|file| file.exists()).try_for_each(fs::remove_file)?;
+    for name in [layout::MARK, layout::DIGEST, layout::FOUNDING] {
+        match fs::remove_file(dir.join(name)) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+            removed => removed?,
+        }
+    }
+    Marker::NewCluster.delete(dir)?;
     sync(dir)?;
     for folder in [layout::KV, layout::LOG].map(|name| dir.join(name)).iter().filter(|folder| folder.exists()) {
         for entry in fs::read_dir(folder)?.collect::<io::Result<Vec<_>>>()? {

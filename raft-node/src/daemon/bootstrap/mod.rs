@@ -14,6 +14,8 @@ mod refusal;
 mod relocate;
 mod source;
 
+mod found;
+
 mod check;
 mod first_start;
 
@@ -27,14 +29,15 @@ use raft_node::config::NodeConfig;
 use raft_node::config::drop_in::DropIn;
 use raft_node_etcd::files::{DATABASE, FOLDER};
 use raft_node_etcd::url::address_of;
+use raft_node_runtime::startup::{Force, Interrupted, Outcome, Refusal, Setup, Stored, plan};
 use tokio::sync::oneshot;
 
 pub(crate) use self::check::Report;
 pub(crate) use self::convert::ShowProgress;
-use self::data_dir::DataDir;
+use self::found::Found;
 pub(crate) use self::identity::{DEFAULT_ADDRESS, Identity};
 use super::node::check_certificates;
-use super::{layout, member_names, new_cluster, schemes};
+use super::{layout, member_names, schemes, start};
 
 /// Returns the settings with the node's id, cluster and peers, and with the folder of its files as the data directory.
 /// `is_restart`: the process has started itself again, with flags that it has acted on already.
@@ -45,10 +48,9 @@ pub(crate) async fn prepare(
 ) -> Result<NodeConfig> {
     let dir = config.data_dir.clone();
     let folder = dir.join(FOLDER);
-    let mut drop_in = config.drop_in.clone().context("these are not the settings of etcd")?;
-    if !drop_in.forces_new_cluster {
-        force::arm(&data_dir::files_in(&dir))?;
-    }
+    let drop_in = config.drop_in.clone().context("these are not the settings of etcd")?;
+    let request = found::request(&drop_in, is_restart);
+    force::arm(&data_dir::files_in(&dir), &request)?;
     // A wrong certificate must not leave a cluster founded, or etcd's data converted.
     check_certificates(&config)?;
     if !dir.is_dir() {
@@ -57,54 +59,67 @@ pub(crate) async fn prepare(
     let _lock = lock(&dir)?;
     // Several data directories may have a link to one folder.
     let _folder_lock = if folder.is_dir() { Some(lock(&folder)?) } else { None };
-    convert::settle_flat(&dir)?;
-    convert::settle(&folder)?;
-    relocate::finish(&dir)?;
+    while let Some(work) = found::interrupted(&dir, &request) {
+        if work == Interrupted::Move { relocate::finish(&dir) } else { convert::settle(&dir) }?;
+    }
     config.data_dir = data_dir::files_in(&dir);
     if drop_in.address != DEFAULT_ADDRESS {
         config.listen = source::advertised_listener(&drop_in).await.unwrap_or(config.listen);
     }
-    let mut is_first_start = true;
-    let identity = match data_dir::classify(&dir)? {
-        DataDir::Empty => first_start::run(&config, &drop_in, None).await?,
-        DataDir::OfMember { identity, lacks_database } => {
-            if lacks_database {
-                tracing::warn!(
-                    "`{FOLDER}/{DATABASE}` is gone, but the data are not in it: to begin without them, move all of {} aside",
-                    config.data_dir.display()
-                );
-            }
-            if config.data_dir == dir && relocate::into_folder(&dir)? {
-                config.data_dir.clone_from(&folder);
-            }
-            let mut stored = config.clone();
-            identity.apply(&mut stored);
-            let is_blank = !is_restart && in_thread(move || Ok(first_start::is_blank(&stored))).await?;
-            is_first_start = is_blank || !new_cluster::has_log(&config);
-            // As in etcd, later starts may leave out --initial-cluster. Its default would bootstrap a cluster of one.
-            if is_blank && !drop_in.initial_names.is_empty() {
-                first_start::run(&config, &drop_in, Some(identity)).await?
-            } else {
-                identity
-            }
+
+    let Found { mut stored, identity: known, lacks_database } = Found::read(&dir)?;
+    let mut as_known = config.clone();
+    if let Some(identity) = &known {
+        identity.apply(&mut as_known);
+        if !is_restart {
+            let as_known = as_known.clone();
+            stored = in_thread(move || Ok(first_start::read_log(&as_known, stored))).await?;
         }
-        DataDir::OfEtcd => {
-            let config = config.clone();
-            let drop_in = drop_in.clone();
+    }
+    let planned = plan(&stored, &request);
+    match planned.outcome {
+        // The node finds the fault again, and may repair itself.
+        Outcome::Refuse(Refusal::Fault) if known.is_some() => {}
+        Outcome::Refuse(why) => return Err(start::refusal(&as_known, &stored, why)),
+        _ => {}
+    }
+    if lacks_database {
+        tracing::warn!(
+            "`{FOLDER}/{DATABASE}` is gone, but the data are not in it: to begin without them, move all of {} aside",
+            config.data_dir.display()
+        );
+    }
+    if known.is_some() && config.data_dir == dir && relocate::into_folder(&dir)? {
+        config.data_dir.clone_from(&folder);
+    }
+    let identity = match (planned.setup, known) {
+        (Setup::None, Some(identity)) => identity,
+        (Setup::Convert, _) => {
+            let (config, drop_in) = (config.clone(), drop_in.clone());
             in_thread(move || convert::convert(config, &drop_in, &progress)).await?
         }
-        DataDir::Unusable(why) => return Err(refusal::of(&why, &dir)),
+        (_, blank) => first_start::run(&config, &drop_in, blank).await?,
     };
     if config.data_dir == folder {
         placeholder::write(&folder)?;
     }
+    let config = complete(config, drop_in, &identity).await?;
+    if planned.force != Force::None {
+        let config = config.clone();
+        in_thread(move || force::carry_out(&config, planned.force)).await?;
+    }
+    Ok(config)
+}
+
+/// Adds to the settings what the data directory of the member with this `identity` says.
+async fn complete(mut config: NodeConfig, mut drop_in: DropIn, identity: &Identity) -> Result<NodeConfig> {
     identity.apply(&mut config);
     for (id, address) in &identity.peers {
         member_names::note(*id, drop_in.initial_names.get(address).map_or("", String::as_str));
     }
     member_names::note(identity.id, &config.name);
-    config.join = !new_cluster::is_marked(&config.data_dir);
-    let is_initial_member = first_start::is_initial_member(&identity, &drop_in);
+    config.join = !Stored::read(&config.data_dir).asks_to_bootstrap();
+    let is_initial_member = first_start::is_initial_member(identity, &drop_in);
     config.initial_members = if is_initial_member { identity.peers.clone() } else { BTreeMap::new() };
     drop_in.has_begun_alone = identity.has_begun_alone;
     // etcd needs `--initial-advertise-peer-urls` only at the first start.
@@ -115,12 +130,7 @@ pub(crate) async fn prepare(
         }
     }
     drop_in.peer_urls = own_urls(&config, &drop_in)?;
-    let is_forced = drop_in.forces_new_cluster && !is_restart;
     config.drop_in = Some(drop_in);
-    if is_forced {
-        let config = config.clone();
-        in_thread(move || force::apply(&config, is_first_start)).await?;
-    }
     Ok(config)
 }
 

@@ -12,8 +12,7 @@ use std::path::Path;
 use anyhow::{Context as _, Result};
 use raft_net::durable;
 use raft_node_etcd::files::{DATABASE, SNAP, WAL};
-
-use crate::daemon::layout::IDENTITY;
+use raft_node_runtime::startup::Stored;
 
 const UNREADABLE: &str = "/proc/self/mem";
 
@@ -61,7 +60,7 @@ fn look(folder: &Path) -> io::Result<PlaceholderState> {
             });
         }
     }
-    let is_own_folder = || has_note(folder) || folder.join(IDENTITY).exists();
+    let is_own_folder = || has_note(folder) || Stored::read(folder).has_identity;
     if found.file_type().is_socket() || found.is_file() && found.len() == 0 && is_own_folder() {
         return Ok(PlaceholderState::Remnant);
     }

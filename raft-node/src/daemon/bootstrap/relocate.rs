@@ -7,18 +7,19 @@
 //!
 //! The next start after a crash repeats step 3 if it finds `member/MOVING`, and otherwise all steps. Nothing is copied.
 
-use std::fs;
 use std::path::Path;
+use std::{fs, io};
 
 use anyhow::{Context as _, Result, ensure};
 use raft_net::durable;
 use raft_node_etcd::files::FOLDER;
 use raft_node_runtime::move_own;
 use raft_node_runtime::repair;
+use raft_node_runtime::startup::Marker;
 
 use super::data_dir::{is_mount_point, sync};
 use super::placeholder;
-use crate::daemon::layout::{self, IDENTITY, MEMBER, MOVING};
+use crate::daemon::layout::{self, IDENTITY, MEMBER};
 use crate::daemon::stopped;
 
 /// The name of the folder until the file `member` is out of its way.
@@ -35,8 +36,9 @@ pub(super) fn into_folder(dir: &Path) -> Result<bool> {
     let new = dir.join(NEW_FOLDER);
     let rename = || {
         // A record in the new folder is from an earlier attempt, and so is not newer.
-        if dir.join(MEMBER).try_exists()? {
-            fs::rename(dir.join(MEMBER), new.join(MEMBER))?;
+        match fs::rename(dir.join(MEMBER), new.join(MEMBER)) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+            renamed => renamed?,
         }
         sync(&new)?;
         fs::rename(&new, dir.join(FOLDER))
@@ -55,19 +57,15 @@ fn make_folder(dir: &Path) -> Result<()> {
         ensure!(!is_fixed(&dir.join(name)), "`{name}` in {} is a link or a mount point", dir.display());
     }
     let new = dir.join(NEW_FOLDER);
-    let text = "The node's files are being moved into this folder. The next start finishes that.\n";
-    durable::create_dir_all(&new, 0o700)
-        .and_then(|()| durable::write(&new.join(MOVING), text, durable::ORDINARY))
-        .with_context(|| format!("cannot write in {}", new.display()))?;
+    let text = "The node's files are being moved into this folder. The next start finishes that.";
+    durable::create_dir_all(&new, 0o700).with_context(|| format!("cannot make {}", new.display()))?;
+    Marker::Moving.write(&new, text)?;
     placeholder::write(&new)
 }
 
 /// Finishes a move that has come as far as step 3.
 pub(super) fn finish(dir: &Path) -> Result<()> {
     let folder = dir.join(FOLDER);
-    if !folder.join(MOVING).exists() {
-        return Ok(());
-    }
     let finish = || {
         sync(dir)?;
         // What is fixed is no part of the node's state, and may stay.
@@ -79,8 +77,7 @@ pub(super) fn finish(dir: &Path) -> Result<()> {
         move_own(dir, IDENTITY, &folder)?;
         sync(&folder)?;
         sync(dir)?;
-        fs::remove_file(folder.join(MOVING))?;
-        sync(&folder)
+        Marker::Moving.delete(&folder)
     };
     finish().with_context(|| format!("cannot move the data into {}", folder.display()))?;
     tracing::info!(folder = %folder.display(), "the data have moved; version 0.2.0 cannot open them any more");

@@ -179,7 +179,10 @@ async fn a_wrong_certificate_changes_no_file() {
     cluster.edit(id, "certs/node-1.pem", "certs/node-2.pem");
     cluster.edit(id, "certs/node-1.key", "certs/node-2.key");
     let files = || fs::read_dir(cluster.file(id, "data")).map_or(0, Iterator::count);
+    cluster.ask_for_cluster(id);
     let before = files();
-    cluster.run_on(id, "serve").assert_says(1, "the certificate is for node 2");
-    assert_eq!(files(), before);
+    for line in ["serve", "serve --join"] {
+        cluster.run_on(id, line).assert_says(1, "the certificate is for node 2");
+        assert_eq!(files(), before, "{line}");
+    }
 }

@@ -1,10 +1,9 @@
 //! Remembers that damage was found, so that a restart does not hide it.
 
-use std::fs::{self, File};
-use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
 
-use super::layout::DAMAGED;
+use super::marker::Marker;
+use super::stored::Stored;
 
 /// Damage that was found in a directory at an earlier time. The directory is refused as long as [`file`](Self::file)
 /// exists.
@@ -23,7 +22,7 @@ pub struct Damage {
 impl Damage {
     /// Durably records damage in `dir`. An earlier record stays as it is. A failure is logged: the caller stops anyway.
     pub fn record(dir: &Path, cause: &str) {
-        write_record(dir, DAMAGED, cause);
+        write_record(dir, Marker::Damaged, cause);
     }
 
     /// Checks that no damage is on record in `dir`, which need not exist.
@@ -31,38 +30,27 @@ impl Damage {
     /// # Errors
     /// The record, even if it cannot be read.
     pub fn check(dir: &Path) -> Result<(), Damage> {
-        let file = dir.join(DAMAGED);
-        read_record(&file).map_or(Ok(()), |cause| Err(Damage { file, cause }))
+        read_record(dir, Marker::Damaged).map_or(Ok(()), |(file, cause)| Err(Damage { file, cause }))
     }
 }
 
-pub(super) fn write_record(dir: &Path, name: &str, cause: &str) {
-    let write = || {
-        let mut file = File::create_new(dir.join(name))?;
-        // On a full disk the file stays empty, which counts as well.
-        let written = writeln!(file, "{cause}").and_then(|()| file.sync_all());
-        File::open(dir)?.sync_all().and(written)
-    };
-    match write() {
-        Err(error) if error.kind() != io::ErrorKind::AlreadyExists => {
-            tracing::warn!(dir = %dir.display(), %error, "cannot write the file {name}");
-        }
-        _ => {}
+pub(super) fn write_record(dir: &Path, marker: Marker, cause: &str) {
+    if let Err(error) = marker.write(dir, cause) {
+        tracing::warn!("{error}");
     }
 }
 
-/// What a record says, if it exists.
-pub(super) fn read_record(file: &Path) -> Option<String> {
-    file.symlink_metadata().ok()?;
-    let text = fs::read(file).unwrap_or_default();
-    Some(match String::from_utf8_lossy(&text).trim() {
-        "" => "the log of that time says what".to_owned(),
-        cause => cause.to_owned(),
-    })
+/// The file of a record and what it says, if it exists.
+pub(super) fn read_record(dir: &Path, marker: Marker) -> Option<(PathBuf, String)> {
+    let text = Stored::read(dir).markers.remove(&marker)?;
+    let cause = if text.is_empty() { "the log of that time says what".to_owned() } else { text };
+    Some((marker.path(dir), cause))
 }
 
 #[cfg(test)]
 mod tests {
+    use std::fs;
+
     use super::*;
 
     #[test]

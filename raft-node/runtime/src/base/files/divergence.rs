@@ -9,7 +9,7 @@ use raft_core::{LogIndex, NodeId};
 use raft_net::Reports;
 
 use super::damage::{read_record, write_record};
-use super::layout::DIVERGED;
+use super::marker::Marker;
 
 /// Topic of the reports with which a node says that it has stopped: an index, and the nodes that differ from it there.
 const TOPIC: u8 = b's';
@@ -34,7 +34,7 @@ pub struct Divergence {
 
 impl Divergence {
     pub(crate) fn record(dir: &Path, cause: &str) {
-        write_record(dir, DIVERGED, cause);
+        write_record(dir, Marker::Diverged, cause);
     }
 
     /// Checks that no divergence is on record in `dir`, which need not exist.
@@ -42,8 +42,7 @@ impl Divergence {
     /// # Errors
     /// The record, even if it cannot be read.
     pub fn check(dir: &Path) -> Result<(), Divergence> {
-        let file = dir.join(DIVERGED);
-        read_record(&file).map_or(Ok(()), |cause| Err(Divergence { file, cause }))
+        read_record(dir, Marker::Diverged).map_or(Ok(()), |(file, cause)| Err(Divergence { file, cause }))
     }
 }
 

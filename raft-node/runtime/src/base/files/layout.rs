@@ -1,5 +1,7 @@
 //! The names in a node's data directory.
 
+use super::marker::Marker;
+
 /// The folder of the log.
 pub const LOG: &str = "log";
 /// The folder of the key-value store.
@@ -21,14 +23,6 @@ pub const MARK: &str = "log.mark";
 pub const DIGEST: &str = "digest";
 /// Versions before 0.4.0 may have left this file. Nothing reads it.
 pub const STALE: &str = "STALE";
-/// The operator's request for a new cluster.
-pub const NEW_CLUSTER: &str = "NEW_CLUSTER";
-/// Says that a recovery may not have raised the log's index yet.
-pub const RECOVERING: &str = "RECOVERING";
-/// The record of [damage](crate::Damage).
-pub const DAMAGED: &str = "DAMAGED";
-/// The record of a [divergence](crate::Divergence).
-pub const DIVERGED: &str = "DIVERGED";
 /// What a repair needs to know of the node.
 pub const MEMBER: &str = "member";
 /// The same while it is written.
@@ -60,10 +54,10 @@ const TABLE: [(&str, EntryRole); 21] = [
     ("log.mark.tmp", EntryRole::File),
     (DIGEST, EntryRole::File),
     (STALE, EntryRole::File),
-    (NEW_CLUSTER, EntryRole::File),
-    (RECOVERING, EntryRole::File),
-    (DAMAGED, EntryRole::File),
-    (DIVERGED, EntryRole::Kept),
+    (Marker::NewCluster.name(), EntryRole::File),
+    (Marker::Recovering.name(), EntryRole::File),
+    (Marker::Damaged.name(), EntryRole::File),
+    (Marker::Diverged.name(), EntryRole::Kept),
     (REPLICA, EntryRole::Kept),
     (REPLICA_UNFINISHED, EntryRole::Kept),
     (MEMBER, EntryRole::Kept),

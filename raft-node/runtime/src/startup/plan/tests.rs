@@ -84,6 +84,7 @@ fn a_refused_start_changes_nothing() {
         (of_member(Damaged), Mode::Etcd(PLAIN), Refusal::Fault),
         (of_member(Damaged).with(Forced), Mode::Etcd(FORCING), Refusal::Fault),
         (of_member(Damaged), Mode::Etcd(FORCING), Refusal::ForcedWithFault),
+        (member(LogState::Missing, &[Damaged]), Mode::Etcd(FORCING), Refusal::ForcedWithFault),
     ] {
         let refused =
             Start { obsolete: Vec::new(), setup: Setup::None, force: Force::None, outcome: Outcome::Refuse(expected) };
