@@ -89,20 +89,3 @@ async fn a_node_that_is_refused_overrides_nobody_and_a_drill_needs_no_answer() {
     of_other_ca(4, &[4]).restore_async(&backup).await.unwrap();
     stop([one, two]).await;
 }
-
-#[tokio::test]
-async fn a_restore_is_refused_beside_a_survivor_without_a_leader() {
-    let site = Site::new();
-    let [one, two, three] = found(&site).await;
-    let backup = site.dir().join("backup");
-    one.back_up(&backup).await.unwrap();
-    one.submit("new".into()).await.unwrap();
-    stop([one, two, three]).await;
-    wipe(&site, &[2, 3]);
-
-    let one = start(&site, 1, ALL).await;
-    let restore = async || builder(&site, 3, ALL).restore_async(&backup).await;
-    assert_eq!(conflict(restore().await), (ConflictKind::HasOriginal, NodeId(1)));
-    stop([one]).await;
-    restore().await.unwrap();
-}

@@ -186,3 +186,16 @@ fn a_node_that_cannot_be_asked_does_not_count_as_lost() {
     let at_first = Survey { elapsed: Duration::ZERO, ..RECOVERY }.verdict(vec![refusal(1)]);
     assert_eq!(at_first, Verdict::AskAgain(Vec::new()), "it may be starting");
 }
+
+#[test]
+fn the_listed_peers_are_asked_beside_the_members_and_a_restore_asks_its_own_id_elsewhere() {
+    let asker = Asker {
+        id: NodeId(3),
+        intent: Intent::Restore { membership: &membership(&[1, 3]) },
+        listed: &[(NodeId(1), address(8)), (NodeId(3), address(9))].into(),
+        assumes_lost: false,
+        election_timeout: Duration::from_secs(1),
+        is_own_address: &|at| at == address(9),
+    };
+    assert_eq!(asker.targets(), [(1, 1), (1, 8), (3, 3)].map(|(id, at)| (NodeId(id), address(at))).into());
+}

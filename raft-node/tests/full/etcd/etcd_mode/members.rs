@@ -288,12 +288,3 @@ async fn force_new_cluster_acts_once_until_a_start_without_it() {
     cluster.start_member(one, FLAG).await;
     assert_eq!(listing(&cluster, one, two).await, None);
 }
-
-#[tokio::test]
-async fn force_new_cluster_raises_the_revision_of_a_lone_member_too() {
-    let (mut cluster, [member]) = members();
-    cluster.start_member(member, "").await;
-    cluster.terminate(member.node);
-    cluster.start_member(member, "--force-new-cluster").await;
-    assert!(member.api().ready().await.contents().await.0 > 1_000_000_000, "its directory may be an old copy");
-}

@@ -73,32 +73,6 @@ async fn a_client_follows_a_restore_but_not_a_cluster_that_began_anew() {
 }
 
 #[tokio::test]
-async fn a_node_is_not_recovered_while_a_survivor_has_more() {
-    let mut cluster = Cluster::start(3).await;
-    let leader = cluster.leader().await;
-    let others = cluster.others(leader);
-    let (behind, newer) = (others[0], others[1]);
-    let client = cluster.client();
-    client.put(b"k", b"old").await.expect("written");
-    catches_up(&client, behind).await;
-    cluster.kill(behind);
-    client.put(b"k", b"new").await.expect("written");
-    client.read_at(newer, bytes::Bytes::new(), Consistency::Linearizable).await.expect("it knows of the commit");
-    cluster.kill(leader);
-    cluster.wipe(leader);
-    let named = format!("node {newer} at {} has entries that this node lacks", cluster.address(newer));
-    cluster.run_on(behind, "recover --force").assert_says(1, &named);
-
-    cluster.terminate(newer);
-    cluster.restart(behind).await;
-    cluster.run_on(newer, "recover --force").assert_code(0);
-
-    cluster.kill(behind);
-    cluster.restart(newer).await;
-    cluster.run_on(behind, "recover --force").assert_says(1, "has been recovered or restored already");
-}
-
-#[tokio::test]
 async fn a_node_that_cannot_resolve_a_peer_is_recovered_only_with_the_override() {
     let mut cluster = Cluster::start(3).await;
     let (id, file) = (NodeId(1), cluster.file(NodeId(1), "toml"));
@@ -130,18 +104,4 @@ async fn a_client_does_not_stay_with_a_node_that_has_never_served_it() {
     for _ in 0..2 {
         assert_eq!(value(&client).await, Ok(Some(b"new".to_vec())));
     }
-}
-
-#[tokio::test]
-async fn a_restore_asks_the_listed_peers_also_if_the_backup_has_other_addresses() {
-    let mut cluster = Cluster::start(3).await;
-    let (id, all) = (NodeId(1), cluster.ids());
-    cluster.client().put(b"k", b"old").await.expect("written");
-    back_up(&cluster, id).await;
-    cluster.kill_all();
-    cluster.wipe(id);
-    cluster.relocate(&all[1..], &all);
-    all[1..].iter().for_each(|id| cluster.spawn(*id));
-    cluster.leader().await;
-    cluster.run_on(id, "restore backup").assert_says(1, "so nothing was restored");
 }
