@@ -12,6 +12,7 @@ use super::{Backup, NewBackup, check_lock, newest};
 use crate::base::error::SnapshotFileError;
 use crate::base::files::layout::{LOG, MARK};
 use crate::base::files::reserve::Reserve;
+use crate::base::files::stored::Stored;
 use crate::event_loop::open;
 use crate::snapshot::file;
 use crate::workers::data_dir;
@@ -90,7 +91,7 @@ fn copy(data_dir: &Path, group: GroupId, snapshot: &Path, to: &Path) -> Result<B
     let last = header.meta.last;
 
     // Only a log that the node opens itself has its mark there.
-    let may_be_stale = is_running || !data_dir.join(MARK).exists();
+    let may_be_stale = is_running || !Stored::read(data_dir).has_log_mark;
     if may_be_stale {
         tracing::warn!(
             group = %group.name(),
