@@ -9,6 +9,7 @@ use raft_core::{Entries, EntryKind, GroupId, HardState, LogId, LogIndex, Members
 use raft_core::{Term, Write, WriteSeq};
 use raft_storage::{MemoryStorage, Storage as _};
 
+use crate::base::disk_id::DiskId;
 use crate::base::error::SnapshotFileError;
 use crate::base::files::layout::DIGEST;
 use crate::snapshot::file::{FileHeader, FileReader, chunk_head, footer};
@@ -75,15 +76,15 @@ fn changed(mut parts: Vec<Vec<u8>>, choices: &mut Choices<'_>) -> (Vec<u8>, bool
 /// The first byte says how much of a log is applied. The others get the right checksum, and are the file `digest` beside
 /// that log. Whatever they are, the node must start with a digest of all that it has applied, and must read what it saves.
 pub fn digest(data: &[u8]) -> bool {
-    const INCARNATION: u128 = 7;
+    const DISK: DiskId = DiskId(7);
     let mut choices = Choices::new(data);
     let id = |index| LogId::new(Term(1), LogIndex(index));
     let applied = id(choices.between(0, 15));
     let body = choices.rest();
     let file = |checksum: u32| [&checksum.to_be_bytes(), body].concat();
     let checksum = crc32c::crc32c(body);
-    assert_eq!(digest_file::decode(&file(!checksum), INCARNATION), None);
-    if digest_file::decode(&file(checksum), INCARNATION).is_none() {
+    assert_eq!(digest_file::decode(&file(!checksum), DISK), None);
+    if digest_file::decode(&file(checksum), DISK).is_none() {
         return false;
     }
 
@@ -99,16 +100,15 @@ pub fn digest(data: &[u8]) -> bool {
 
     let dir = tempfile::tempdir().expect("there is a temporary directory");
     std::fs::write(dir.path().join(DIGEST), file(checksum)).expect("it can be written");
-    let opened =
-        DigestFile::open(dir.path(), INCARNATION, (&log, &storage.reader()), applied).expect("the log is sound");
+    let opened = DigestFile::open(dir.path(), DISK, (&log, &storage.reader()), applied).expect("the log is sound");
     let digest = opened.digest.into_inner();
     let checkpoint = digest.checkpoint();
     assert!(checkpoint.last.index >= applied.index, "applied entries are missing");
     assert!(digest.summary().sums.iter().all(|(index, _)| *index <= checkpoint.last.index.0));
 
     let differing = opened.differing.into_inner();
-    let saved = digest_file::encode(INCARNATION, checkpoint, &differing);
+    let saved = digest_file::encode(DISK, checkpoint, &differing);
     let kept = differing.into_iter().take(digest_file::MOST_PEERS).collect();
-    assert_eq!(digest_file::decode(&saved, INCARNATION), Some((checkpoint, kept)));
+    assert_eq!(digest_file::decode(&saved, DISK), Some((checkpoint, kept)));
     true
 }

@@ -3,6 +3,7 @@
 pub(crate) mod advice;
 pub(crate) mod defaults;
 pub(crate) mod digest;
+pub(crate) mod disk_id;
 pub(crate) mod error;
 pub(crate) mod files;
 pub(crate) mod logging;

@@ -26,6 +26,7 @@ use super::group::Group;
 use super::log_budget::LogBudget;
 use super::open::{Opened, Reservation, Tools};
 use super::ports::Outlets;
+use crate::base::disk_id::DiskId;
 use crate::base::error::{Fatal, GroupError};
 use crate::base::requests::request::{Life, Request, Stopped, refuse};
 use crate::peers::origin::MessageVerdict;
@@ -340,7 +341,7 @@ impl<T: Transport> Host<T> {
                 self.answered(now, peer, address, answer)?;
             }
             Happened::Network(Inbound::Messages { group, data_dir, messages }) => {
-                self.deliver(now, group, data_dir, messages);
+                self.deliver(now, group, DiskId(data_dir), messages);
             }
             Happened::Network(Inbound::LinkReset { peer }) => self.link_reset(now, peer),
             Happened::Network(Inbound::Accepted { peer }) => self.accepted(now, peer),
@@ -381,7 +382,7 @@ impl<T: Transport> Host<T> {
     }
 
     /// Hands a group those messages of a peer that count, by the peer's data directory.
-    fn deliver(&mut self, now: Instant, id: GroupId, data_dir: u128, messages: Vec<Envelope>) {
+    fn deliver(&mut self, now: Instant, id: GroupId, disk: DiskId, messages: Vec<Envelope>) {
         let Some(group) = self.groups.get_mut(&id) else {
             self.strays.fetch_add(messages.len() as u64, Ordering::Relaxed);
             return tracing::debug!(group = %id.name(), "messages for a group that is not here");
@@ -405,17 +406,17 @@ impl<T: Transport> Host<T> {
         }
         let Outlets { roster, transport, .. } = &mut self.outlets;
         for mut message in messages {
-            if roster.meet(id, (message.from, data_dir), transport) {
+            if roster.meet(id, (message.from, disk), transport) {
                 group.own.look_at_members = Instant(0);
             }
-            if roster.counts(id, &message, data_dir) {
+            if roster.counts(id, &message, disk) {
                 match group.own.origin.judge(&mut message) {
                     MessageVerdict::Take => group.driver.step(now, Input::Message(message)),
                     MessageVerdict::Refuse(refusal) => transport.send(id, &mut vec![refusal]),
                     MessageVerdict::Refused => {}
                 }
             } else {
-                roster.ignored(now, id, (message.from, data_dir), transport);
+                roster.ignored(now, id, (message.from, disk), transport);
             }
         }
     }
@@ -427,10 +428,10 @@ impl<T: Transport> Host<T> {
             group.wake_others(now, &mut self.outlets);
             return self.end(life.group, Err(why));
         }
-        if let Internal::Snapshot(SnapshotEvent::Received(received, data_dir)) = &internal
+        if let Internal::Snapshot(SnapshotEvent::Received(received, disk)) = &internal
             && !(group.participation.is_free()
                 && group.own.origin.takes(received)
-                && self.outlets.roster.may_ask(life.group, (received.from, *data_dir)))
+                && self.outlets.roster.may_ask(life.group, (received.from, *disk)))
         {
             // The core is not told of it, so the next turn discards it.
             group.own.arrived.push(received.id);
@@ -556,9 +557,8 @@ impl<T: Transport> Host<T> {
         Ok(())
     }
 
-    /// Random number of the data directory.
-    pub(crate) fn incarnation(&self) -> u128 {
-        self.tools.incarnation
+    pub(crate) fn disk(&self) -> DiskId {
+        self.tools.disk
     }
 
     /// The groups that will be opened have these limits together.

@@ -26,6 +26,7 @@ use super::log_budget::Charge;
 use super::ports::GroupState;
 use super::seed;
 use crate::base::advice::Advice;
+use crate::base::disk_id::DiskId;
 use crate::base::error::{GroupError, SnapshotFileError, StartError};
 use crate::base::files::layout;
 use crate::base::metrics::timings::{Probe, Pulse};
@@ -37,7 +38,7 @@ use crate::base::threads::clock::Clock;
 use crate::base::threads::liveness::Presence;
 use crate::handle::{Links, Raft};
 use crate::peers::admission::Doorkeeper;
-use crate::peers::member::{self, identity_of};
+use crate::peers::member;
 use crate::peers::origin::Origin;
 use crate::peers::roster::Addresses;
 use crate::peers::status::{Participation, Standing};
@@ -63,8 +64,7 @@ use crate::workers::writer::{Begin, Open, Order};
 #[derive(Clone)]
 pub(crate) struct Tools {
     pub(crate) id: NodeId,
-    /// Random number of the data directory. It changes when the disk is lost.
-    pub(crate) incarnation: u128,
+    pub(crate) disk: DiskId,
     /// Directory for snapshots; without it there are none.
     pub(crate) data_dir: Option<PathBuf>,
     /// Addresses of nodes, from the configuration.
@@ -222,7 +222,7 @@ pub(crate) fn open<M: StateMachine>(
     check_emptied(&machine, &found, life.group)?;
     let Found { log, founders: pinned, former_last } = found;
     addresses.extend(tools.configured.iter().map(|(id, address)| (*id, address.clone())));
-    config.identity = identity(&pinned, tools.incarnation);
+    config.identity = identity(&pinned, tools.disk);
     if tools.address.is_some() && log.last_index == LogIndex::ZERO {
         warn_of_unreachable(tools.id, life.group, &pinned, &addresses);
     }
@@ -374,7 +374,7 @@ fn open_digest(
     applied: LogId,
 ) -> Result<Option<Arc<DigestFile>>, StorageError> {
     let (Some(data_dir), Some(reader)) = (&tools.data_dir, reader) else { return Ok(None) };
-    Ok(Some(Arc::new(DigestFile::open(data_dir, tools.incarnation, (log, reader), applied)?)))
+    Ok(Some(Arc::new(DigestFile::open(data_dir, tools.disk, (log, reader), applied)?)))
 }
 
 /// Checks that the largest entry fits into a frame, and the core's window into the queue to a peer.
@@ -411,8 +411,8 @@ fn find(tools: &Tools, group: GroupId, begin: Begin) -> Result<Found, StartError
 
 /// This node's identity in a group: 0 for a founder. A node that joins knows no `founders`, and has the identity of its
 /// data directory.
-pub(crate) fn identity(founders: &[NodeId], incarnation: u128) -> u64 {
-    if founders.is_empty() { identity_of(incarnation) } else { 0 }
+pub(crate) fn identity(founders: &[NodeId], disk: DiskId) -> u64 {
+    if founders.is_empty() { disk.identity() } else { 0 }
 }
 
 /// Opens the snapshots of a group with this `log`, after a founding that a crash has interrupted is completed or undone.

@@ -24,6 +24,7 @@ use super::outbox::Outbox;
 use super::ports::Outlets;
 use super::yielding::Courtesy;
 use crate::base::advice::Advice;
+use crate::base::disk_id::DiskId;
 use crate::base::error::{Fatal, StartError};
 use crate::base::files::divergence;
 use crate::base::metrics::Metrics;
@@ -74,7 +75,7 @@ pub(crate) struct Parts<S, T> {
     pub(crate) clients: Option<mpsc::Receiver<ClientConnection>>,
     pub(crate) address: Option<SocketAddr>,
     pub(crate) metrics: Metrics,
-    pub(crate) incarnation: u128,
+    pub(crate) disk: DiskId,
     pub(crate) doorkeeper: Doorkeeper,
     /// Both ends of the queue to the loop.
     pub(crate) inbox: (Inbox, mpsc::UnboundedReceiver<News>),
@@ -95,7 +96,7 @@ impl<S: Storage, T> Parts<S, T> {
     /// With a storage and a transport of the user's.
     pub(crate) fn of(storage: S, transport: T, network: mpsc::Receiver<Inbound>) -> Self {
         Parts {
-            incarnation: storage.incarnation().unwrap_or_else(rand::random),
+            disk: DiskId(storage.incarnation().unwrap_or_else(rand::random)),
             storage,
             transport,
             network,
@@ -160,14 +161,14 @@ pub(crate) fn wire<S: Storage, T: Transport, H>(
 ) -> Result<WiredNode<T, H>, StartError> {
     let Site { id, configured, info, data_dir, applier_threads, timings, snapshot_rate, advice } = site;
     let Parts { storage, mut transport, network, clients, address, mut metrics, log, .. } = parts;
-    let Parts { incarnation, doorkeeper, inbox: (inbox, internal), room, wait, monitor, reports, .. } = parts;
+    let Parts { disk, doorkeeper, inbox: (inbox, internal), room, wait, monitor, reports, .. } = parts;
     let reception = Reception::new(wait);
     metrics.timings.clone_from(&timings);
     let (requests, asked) = mpsc::unbounded_channel();
     let (reader, reader_thread) = reader::spawn(storage.reader(), inbox.clone())?;
     let max_inline_entries = applier::max_inline_entries(storage.is_prompt());
     let watch = writer::Watch { timings: timings.clone(), syncs: metrics.syncs.clone() };
-    let stored_incarnation = storage.incarnation();
+    let stored_disk = storage.incarnation().map(DiskId);
     let writer = writer::spawn(storage, inbox.clone(), watch)?;
     let (keeper, keeper_threads) = writers::spawn()?;
     let (pool, mut threads) = Pool::spawn(applier_threads)?;
@@ -182,7 +183,7 @@ pub(crate) fn wire<S: Storage, T: Transport, H>(
     doorkeeper.advise_for(advice);
     let tools = Tools {
         id,
-        incarnation,
+        disk,
         data_dir,
         configured: Arc::new(configured.clone()),
         room,
@@ -218,7 +219,7 @@ pub(crate) fn wire<S: Storage, T: Transport, H>(
     };
     let mut roster = Roster::new(configured, (id, info), doorkeeper);
     if reports.is_none() {
-        roster.check_disks(stored_incarnation);
+        roster.check_disks(stored_disk);
     }
     let outlets = Outlets {
         transport,

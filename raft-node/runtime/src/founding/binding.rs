@@ -12,10 +12,11 @@ use raft_net::founding::{Answer, FoundingId, Foundings, Stated};
 use super::judge::Judge;
 use super::record::Record;
 use super::rules::{self, Evidence, KnownAddress, Log, Stop};
+use crate::base::disk_id::DiskId;
 use crate::base::error::StartError;
 use crate::peers::admission::Doorkeeper;
 use crate::peers::beginning::Beginning;
-use crate::peers::member::{self, identity_of};
+use crate::peers::member;
 use crate::peers::roster::Addresses;
 use crate::workers::writer::Order;
 
@@ -25,8 +26,7 @@ const SAVES_AGAIN_AFTER: Duration = Duration::from_secs(1);
 /// What a [`Binding`] needs of its node.
 pub(crate) struct BindingParts {
     pub(crate) dir: PathBuf,
-    /// The random number of the log.
-    pub(crate) data_dir: u128,
+    pub(crate) disk: DiskId,
     pub(crate) transport: Foundings,
     pub(crate) doorkeeper: Doorkeeper,
     pub(crate) writer: Weak<mpsc::Sender<Order>>,
@@ -58,11 +58,11 @@ pub(crate) struct Binding {
 impl Binding {
     /// For a `core` that has just been recovered, before the transport has let any peer in.
     pub(crate) fn open(parts: BindingParts, core: &Core) -> Result<Self, StartError> {
-        let BindingParts { dir, data_dir, transport, doorkeeper, writer } = parts;
+        let BindingParts { dir, disk, transport, doorkeeper, writer } = parts;
         let stored = Record::read(&dir).map_err(|error| StartError::data_dir(&dir, error))?;
         let is_founder = core.config().identity == 0;
         let mut record =
-            rules::at_start(stored.clone(), Log::new(core.config().id, data_dir, is_founder, core.membership().1));
+            rules::at_start(stored.clone(), Log::new(core.config().id, disk, is_founder, core.membership().1));
         record.admitted = Some(rules::admitted(record.admitted, core.membership().1));
         let is_changed = stored != record && stored != Record::default();
         let own = if is_founder && record.id.is_none() { Stated::Founder } else { record.id.into() };
@@ -155,7 +155,7 @@ impl Binding {
         let (index, membership) = core.membership();
         let is_committed = core.membership_settled() == index;
         if is_committed && self.committed.0 != index {
-            let own = identity_of(self.judge.record.lock().data_dir);
+            let own = self.judge.record.lock().disk.identity();
             let names_this_node = member::identity(membership, core.config().id) == own;
             self.committed =
                 (index, Evidence { in_log: member::founding(membership), names_this_node, ..Evidence::default() });

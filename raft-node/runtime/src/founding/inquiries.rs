@@ -20,6 +20,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::judge::Judge;
 use super::seniority::Seniority;
+use crate::base::disk_id::DiskId;
 use crate::base::error::Fatal;
 use crate::peers::roster::Addresses;
 use crate::peers::status::Standing;
@@ -45,8 +46,7 @@ struct FoundingReport {
 /// The task of a node that sends the answers to its loop.
 pub(crate) struct Inquiries {
     pub(crate) id: NodeId,
-    /// The random number of the log.
-    pub(crate) data_dir: u128,
+    pub(crate) disk: DiskId,
     pub(crate) judge: Arc<Judge>,
     pub(crate) reports: Reports,
     pub(crate) addresses: watch::Receiver<Addresses>,
@@ -79,7 +79,7 @@ impl Inquiries {
                 let is_missing = transport.stated_by(peer).is_none();
                 if is_missing && stated != Stated::Nothing || !is_admitted && stated.id().is_some() {
                     let claim = self.claim(&seniority).filter(|_| is_admitted);
-                    let question = Question { data_dir: self.data_dir, founding: stated.id(), claim };
+                    let question = Question { data_dir: self.disk.0, founding: stated.id(), claim };
                     running.entry(peer).or_insert_with(|| self.ask(peer, address, question));
                 }
             }

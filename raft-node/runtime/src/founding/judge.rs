@@ -11,6 +11,7 @@ use tokio::time::Instant;
 
 use super::record::Record;
 use super::rules::{self, Side};
+use crate::base::disk_id::DiskId;
 use crate::peers::admission::Doorkeeper;
 use crate::peers::beginning::Beginning;
 
@@ -89,7 +90,7 @@ impl Rules for Judge {
     }
 
     fn answer(&self, asker: Asker, question: Question) -> Answer {
-        let admits = asker.has_same_name && self.doorkeeper.would_admit((asker.node, question.data_dir));
+        let admits = asker.has_same_name && self.doorkeeper.would_admit((asker.node, DiskId(question.data_dir)));
         let has_committed = self.has_committed.load(Ordering::Relaxed);
         let mut answer = rules::answer(&self.record.lock(), has_committed, admits, question);
         answer.was_recovered |= asker.looks_alike && self.replaces(asker.node, question);

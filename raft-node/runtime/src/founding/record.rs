@@ -7,6 +7,7 @@ use raft_net::durable;
 use raft_net::founding::{FoundingId, Stated};
 use serde::{Deserialize, Deserializer, Serialize};
 
+use crate::base::disk_id::DiskId;
 use crate::base::files::layout::FOUNDING;
 use crate::base::files::small_file;
 use crate::peers::roster::Addresses;
@@ -15,8 +16,8 @@ const FORMAT: u8 = 1;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Record {
-    /// The random number of the log beside which the record was written.
-    pub(crate) data_dir: u128,
+    /// The log beside which the record was written.
+    pub(crate) disk: DiskId,
     pub(crate) id: Option<FoundingId>,
     /// The id that a recovery is about to write into the log. It replaces `id` once it is there.
     pub(crate) next: Option<FoundingId>,
@@ -70,7 +71,8 @@ mod tests {
     fn the_file_has_a_fixed_format_and_a_damaged_one_gives_no_id() {
         let dir = tempfile::tempdir().unwrap();
         let id = |number| FoundingId(NonZeroU64::new(number).unwrap());
-        let record = Record { data_dir: 9, id: Some(id(7)), next: None, recovered_from: vec![id(5)], admitted: None };
+        let record =
+            Record { disk: DiskId(9), id: Some(id(7)), next: None, recovered_from: vec![id(5)], admitted: None };
         let without_addresses = small_file::encode(FORMAT, &(9_u128, Some(id(7)), None::<u64>, vec![id(5)]));
         fs::write(dir.path().join(FOUNDING), without_addresses).unwrap();
         assert_eq!(Record::read(dir.path()).unwrap(), record);

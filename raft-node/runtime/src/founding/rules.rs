@@ -11,7 +11,8 @@ use raft_net::founding::{Answer, FoundingId, Question, Stated};
 use raft_node_api::protocol::{Member, NodeStatus};
 
 use super::record::Record;
-use crate::peers::member::{self, identity_of};
+use crate::base::disk_id::DiskId;
+use crate::peers::member;
 use crate::peers::roster::Addresses;
 use crate::peers::status::Standing;
 
@@ -25,8 +26,7 @@ const LED_LATELY_WITHIN: Duration = Duration::from_secs(2);
 /// What a node finds in its log when that is opened.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Log {
-    /// The log's random number.
-    pub(crate) data_dir: u128,
+    pub(crate) disk: DiskId,
     pub(crate) is_founder: bool,
     /// The id in the newest membership.
     pub(crate) id: Option<FoundingId>,
@@ -36,18 +36,18 @@ pub(crate) struct Log {
 
 impl Log {
     /// For the node `own`, whose newest `membership` this is.
-    pub(crate) fn new(own: NodeId, data_dir: u128, is_founder: bool, membership: &Membership) -> Self {
-        let names_this_node = member::identity(membership, own) == identity_of(data_dir);
-        Log { data_dir, is_founder, id: member::founding(membership), names_this_node }
+    pub(crate) fn new(own: NodeId, disk: DiskId, is_founder: bool, membership: &Membership) -> Self {
+        let names_this_node = member::identity(membership, own) == disk.identity();
+        Log { disk, is_founder, id: member::founding(membership), names_this_node }
     }
 }
 
 /// The record with which a node starts.
 pub(crate) fn at_start(stored: Record, log: Log) -> Record {
     // A repair gives a node a new log, with which it joins its cluster again. A founder with a new log begins anew.
-    let is_left_over = log.is_founder && stored.data_dir != log.data_dir;
+    let is_left_over = log.is_founder && stored.disk != log.disk;
     let mut record = if is_left_over { Record::default() } else { stored };
-    let is_same_log = std::mem::replace(&mut record.data_dir, log.data_dir) == log.data_dir;
+    let is_same_log = std::mem::replace(&mut record.disk, log.disk) == log.disk;
     if !is_same_log {
         record.admitted = None;
     }

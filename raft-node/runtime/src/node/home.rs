@@ -66,7 +66,7 @@ fn bind(tools: &Tools, home: &mut Opened) -> Result<Option<Inquiries>, StartErro
     let group = &mut home.group;
     let parts = binding::BindingParts {
         dir: dir.clone(),
-        data_dir: tools.incarnation,
+        disk: tools.disk,
         transport: reports.foundings(),
         doorkeeper: tools.doorkeeper.clone(),
         writer: Arc::downgrade(&tools.writer),
@@ -76,7 +76,7 @@ fn bind(tools: &Tools, home: &mut Opened) -> Result<Option<Inquiries>, StartErro
     group.binding = Some(Box::new(binding));
     Ok(Some(Inquiries {
         id: tools.id,
-        data_dir: tools.incarnation,
+        disk: tools.disk,
         judge,
         reports: reports.clone(),
         addresses: group.raft.addresses(),

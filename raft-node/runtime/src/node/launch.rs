@@ -17,6 +17,7 @@ use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::JoinError;
 
 use super::settings::NodeSettings;
+use crate::base::disk_id::DiskId;
 use crate::base::error::StartError;
 use crate::base::metrics::Metrics;
 use crate::base::metrics::timings::Timings;
@@ -121,11 +122,11 @@ impl NodeSettings {
             let wait = is_blank.then_some(Wait { patience, may_begin: is_asked_for });
             let inbox = Inbox::new();
             let doorkeeper = Doorkeeper::new(storage.known_peers(GroupId::FIRST)?, dormant);
-            let incarnation = storage.incarnation();
+            let disk = DiskId(storage.incarnation());
             let (inbound, network) = mpsc::channel(INBOUND_QUEUE);
             let (client_sender, clients) = mpsc::channel(CLIENT_QUEUE);
             let mut net = NetConfig::new(id, owner.cluster, listen, tls).with_settings(settings);
-            (net.incarnation, net.peer_check) = (doorkeeper.incarnation(id, incarnation), doorkeeper.check());
+            (net.incarnation, net.peer_check) = (doorkeeper.incarnation(id, disk), doorkeeper.check());
             let monitor = Some(Monitor::start(&data_dir, inbox.0.clone())?);
             net.data_dir = Some(data_dir);
             // The address in the log may be out of date, and the configured one may be newer.
@@ -152,7 +153,7 @@ impl NodeSettings {
                 clients: Some(clients),
                 address,
                 metrics,
-                incarnation,
+                disk,
                 doorkeeper,
                 inbox,
                 room,

@@ -27,6 +27,7 @@ use raft_storage::{Identity, Storage, StorageError, StorageReader as _, Store};
 use super::renumber::{self, Renumbering, machine_failed};
 use super::settings::NodeSettings;
 use super::shortfall::{self, Files, IfGap, Shortfall};
+use crate::base::disk_id::DiskId;
 use crate::base::error::StartError;
 use crate::base::raise::{self, Raise};
 use crate::base::threads::cancel::CallOff;
@@ -90,7 +91,7 @@ impl<M: StateMachine> StoppedNode<M> {
         let mut storage = data_dir::open_copied_log(&data_dir, &owner, &settings.storage)?;
         let log = storage.recover(GroupId::FIRST)?;
         let founders = storage.founders(GroupId::FIRST)?.unwrap_or_default();
-        config.identity = open::identity(&founders, storage.incarnation());
+        config.identity = open::identity(&founders, DiskId(storage.incarnation()));
         let founders = member::founders(&founders, &settings.peers);
         let snapshots = open::open_directory(Some(&data_dir), GroupId::FIRST, Arc::default())?;
         let restored =
@@ -102,7 +103,7 @@ impl<M: StateMachine> StoppedNode<M> {
             snapshots: snapshots.as_deref(),
             applied: machine.applied(),
             restored: backup.cloned().or(restored),
-            noted: digest_file::stored_applied(&data_dir, storage.incarnation()),
+            noted: digest_file::stored_applied(&data_dir, DiskId(storage.incarnation())),
         };
         let if_gap = if matches!(renumbering, Renumbering::InPlace(_)) { IfGap::Skip } else { IfGap::Refuse };
         let shortfall::RecoveryStart { applied, restored, skips_to, shortfall } = files.beginning(if_gap);
@@ -113,13 +114,13 @@ impl<M: StateMachine> StoppedNode<M> {
         let info = if known.is_empty() { configured().unwrap_or_default() } else { known };
 
         let is_founder = config.identity == 0;
-        let log = Log::new(config.id, storage.incarnation(), is_founder, &status.membership);
+        let log = Log::new(config.id, DiskId(storage.incarnation()), is_founder, &status.membership);
         let stored = Record::read(&data_dir).map_err(|error| StartError::data_dir(&data_dir, error))?;
         let mut founding = rules::at_start(stored, log);
         // Other members may be bound to an id that this node does not yet know to be committed.
         founding.id = founding.id.or(log.id);
         let next = *founding.next.insert(FoundingId::random());
-        let founder = if is_founder { member::identity_of(log.data_dir) } else { 0 };
+        let founder = if is_founder { log.disk.identity() } else { 0 };
         let (term, beginning) = match backup {
             Some(_) => (Term(status.current_term.0 + 1), Beginning::RESTORE),
             None => (raise::term(status.current_term, SystemTime::now()), Beginning::now(false)),
@@ -253,7 +254,7 @@ impl<M: StateMachine> StoppedNode<M> {
         self.founding.write(&self.data_dir).map_err(unstored)?;
         self.storage.write(&[(GroupId::FIRST, self.write.clone())])?;
         let log =
-            Log { data_dir: self.founding.data_dir, is_founder: false, id: self.founding.next, names_this_node: true };
+            Log { disk: self.founding.disk, is_founder: false, id: self.founding.next, names_this_node: true };
         rules::at_start(self.founding.clone(), log).write(&self.data_dir).map_err(unstored)
     }
 
@@ -319,7 +320,6 @@ pub(crate) mod tests {
     use raft_storage::{Engine, StoreOptions};
 
     use super::*;
-    use crate::peers::member::identity_of;
     use crate::{Raft, Survivor};
     use raft_node_api::sessions::{SessionLimits, Sessions};
     use raft_node_api::{Replies, RestoreError};
@@ -395,7 +395,7 @@ pub(crate) mod tests {
             let dir = tempfile::tempdir().unwrap();
             let ids = [1, 2, 3].map(NodeId);
             let mut storage = open(dir.path(), engine);
-            let identity = if joined { identity_of(storage.incarnation()) } else { 0 };
+            let identity = if joined { DiskId(storage.incarnation()).identity() } else { 0 };
             let before = Membership::of_voters(ids).with_identity(NodeId(3), identity);
             fill(&mut storage, if joined { &[] } else { &ids }, &before);
             let found = storage.recover(GroupId::FIRST).unwrap();

@@ -109,7 +109,7 @@ fn found(
 ) -> Result<u64, StartError> {
     let data_dir = tools.data_dir.as_deref().ok_or(StartError::Missing("data_dir"))?;
     let own = open::folder(data_dir, group);
-    let identity = open::identity(&[], tools.incarnation);
+    let identity = open::identity(&[], tools.disk);
     let membership = member::founders(&[tools.id], &tools.configured).with_identity(tools.id, identity);
     let start = renumber::start_after(&own, reached, Raise::as_of_now(), membership)?;
     let last = start.last;

@@ -15,6 +15,7 @@ use super::builder::{Builder, blocking};
 use super::recover::StoppedNode;
 use super::renumber::{self, start_after};
 use super::settings::NodeSettings;
+use crate::base::disk_id::DiskId;
 use crate::base::error::{SnapshotFileError, StartError};
 use crate::base::raise::{self, Raise};
 use crate::base::threads::pipe::pipe;
@@ -209,7 +210,7 @@ impl<M: StateMachine> EmptyNode<M> {
         let mut storage = self.open_unused_log()?;
         // No founders: the node is identified by its data directory, unlike the founders of the former cluster.
         storage.pin_founders(GroupId::FIRST, &[])?;
-        let identity = open::identity(&[], storage.incarnation());
+        let identity = open::identity(&[], DiskId(storage.incarnation()));
         drop(storage);
         // A file that was left in the directory must not make the node say that it was recovered from that cluster.
         Record::default().write(&data_dir).map_err(|error| StartError::data_dir(&data_dir, error))?;

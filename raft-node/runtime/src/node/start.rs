@@ -124,7 +124,7 @@ impl NodeSettings {
             let Ends { requests, address, metrics, stopped, runtime, configured, .. } = ends;
             Ok(Node {
                 id,
-                incarnation: host.incarnation(),
+                disk: host.disk(),
                 home,
                 queue: NodeQueue(requests),
                 address,

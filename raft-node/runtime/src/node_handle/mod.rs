@@ -14,13 +14,13 @@ use tokio::sync::{Semaphore, watch};
 use tokio_util::task::TaskTracker;
 
 use self::group_options::GroupOptions;
+use crate::base::disk_id::DiskId;
 use crate::base::error::{Fatal, GroupError, StartError};
 use crate::base::metrics::Metrics;
 use crate::base::requests::request::{Stopped, wait_for_end};
 use crate::event_loop::control::{Asked, Control, GroupStatus, NodeQueue};
 use crate::event_loop::open::{self, Plan, Tools};
 use crate::handle::Raft;
-use crate::peers::member;
 use crate::port::groups::GroupTable;
 use crate::repair::Repair;
 use crate::workers::chores::Deletion;
@@ -102,7 +102,7 @@ use crate::workers::chores::Deletion;
 pub struct Node {
     pub(crate) id: NodeId,
     /// Random number of the data directory.
-    pub(crate) incarnation: u128,
+    pub(crate) disk: DiskId,
     pub(crate) home: Option<Raft>,
     pub(crate) queue: NodeQueue,
     pub(crate) address: Option<SocketAddr>,
@@ -132,7 +132,7 @@ impl Node {
     /// The identity of this node's data directory, with which it is [added](raft_core::MembershipChange::identity) to a
     /// group that it joins. A node that has lost its disk has another one.
     pub fn disk_id(&self) -> u64 {
-        member::identity_of(self.incarnation)
+        self.disk.identity()
     }
 
     /// The node's [home group](crate::NodeBuilder::home_group), if it has one. Its [`shutdown`](Raft::shutdown) and

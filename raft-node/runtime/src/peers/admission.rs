@@ -11,8 +11,9 @@ use raft_net::{Incarnation, OwnIncarnation, PeerCheck, Unwelcome};
 use raft_storage::{Acquaintance, KnownPeers, StorageError};
 use rand::seq::IteratorRandom;
 
-use super::member::{self, identity_of};
+use super::member;
 use crate::base::advice::Advice;
+use crate::base::disk_id::DiskId;
 use crate::workers::writer::Order;
 
 /// Backoff between two reconnects by which a peer is made to name its groups again: doubles from the first value to the
@@ -50,7 +51,7 @@ pub(crate) struct Doorkeeper {
 }
 
 /// Id and data directory of a node that has sent a message.
-pub(crate) type Sender = (NodeId, u128);
+pub(crate) type Sender = (NodeId, DiskId);
 
 /// The peers that have the right identity in every open group.
 #[derive(Clone, Debug, Default)]
@@ -58,13 +59,13 @@ struct Trusted {
     /// The [`Doorkeeper::version`] that this is a copy of.
     version: u64,
     /// The data directory last admitted under each id; `None` for a newcomer, and while its record is not durable.
-    peers: foldhash::HashMap<NodeId, Option<u128>>,
+    peers: foldhash::HashMap<NodeId, Option<DiskId>>,
 }
 
 impl Trusted {
     /// An id under which nobody was ever admitted belongs to a transport of the user's: see [`disks`](super::disks).
-    fn includes(&self, (id, data_dir): Sender) -> bool {
-        self.peers.get(&id).is_none_or(|meant| *meant == Some(data_dir))
+    fn includes(&self, (id, disk): Sender) -> bool {
+        self.peers.get(&id).is_none_or(|meant| *meant == Some(disk))
     }
 }
 
@@ -104,11 +105,11 @@ struct DoorkeeperState {
 #[derive(Debug)]
 struct Records {
     /// Only the writer uses it, since its lock is held during a sync.
-    disk: KnownPeers,
+    stored: KnownPeers,
     /// Gone once the node stops.
     writer: Weak<mpsc::Sender<Order>>,
     /// Each with the number of the write that records it; 0 if it was on the disk at the start.
-    data_dirs: BTreeMap<NodeId, (u128, u64)>,
+    disks: BTreeMap<NodeId, (DiskId, u64)>,
     /// Number of the last write that was handed to the writer.
     ordered: u64,
     /// Number of the last write that is durable.
@@ -125,12 +126,12 @@ impl Records {
 
     /// Whether this peer has a record that is not durable yet.
     fn is_pending(&self, peer: NodeId) -> bool {
-        self.data_dirs.get(&peer).is_some_and(|(_, write)| *write > self.durable)
+        self.disks.get(&peer).is_some_and(|(_, write)| *write > self.durable)
     }
 
     /// Whether the peer is durably known by this data directory.
-    fn knows(&self, peer: NodeId, data_dir: u128) -> bool {
-        self.data_dirs.get(&peer).is_some_and(|(known, _)| *known == data_dir) && !self.is_pending(peer)
+    fn knows(&self, peer: NodeId, disk: DiskId) -> bool {
+        self.disks.get(&peer).is_some_and(|(known, _)| *known == disk) && !self.is_pending(peer)
     }
 }
 
@@ -148,8 +149,8 @@ struct LoggedMembers {
 impl Doorkeeper {
     /// `known`: the recorded data directories. `dormant`: the members of all groups on the disk.
     pub(crate) fn new(known: KnownPeers, dormant: BTreeMap<GroupId, Vec<NodeId>>) -> Self {
-        let data_dirs = known.all().into_iter().map(|(id, data_dir)| (id, (data_dir, 0))).collect();
-        let records = Some(Records { disk: known, writer: Weak::new(), data_dirs, ordered: 0, durable: 0 });
+        let disks = known.all().into_iter().map(|(id, disk)| (id, (DiskId(disk), 0))).collect();
+        let records = Some(Records { stored: known, writer: Weak::new(), disks, ordered: 0, durable: 0 });
         let state = Arc::new(Mutex::new(DoorkeeperState { records, dormant, ..DoorkeeperState::default() }));
         Doorkeeper { state, ..Doorkeeper::default() }
     }
@@ -179,8 +180,8 @@ impl Doorkeeper {
     ///
     /// A node that has only founded groups names none. It has not taken anybody's place: if a peer knows its id with
     /// another data directory, it is from a cluster that began anew, whose log indices say nothing about the peer's log.
-    pub(crate) fn incarnation(&self, own: NodeId, data_dir: u128) -> OwnIncarnation {
-        let (this, joined) = (self.clone(), (own, identity_of(data_dir)));
+    pub(crate) fn incarnation(&self, own: NodeId, disk: DiskId) -> OwnIncarnation {
+        let (this, joined) = (self.clone(), (own, disk.identity()));
         self.lock().own = Some(joined);
         OwnIncarnation(Arc::new(move || {
             let state = this.lock();
@@ -189,7 +190,7 @@ impl Doorkeeper {
             let groups = groups.map(|(group, known)| (*group, known.at));
             // Chosen at random, since a peer may be behind in any of them, and not all may fit.
             let belongs_to = groups.sample(&mut rand::rng(), Incarnation::MAX_GROUPS);
-            Incarnation { data_dir, belongs_to }
+            Incarnation { data_dir: disk.0, belongs_to }
         }))
     }
 
@@ -274,7 +275,7 @@ impl Doorkeeper {
         let own = state.own.filter(|(own, _)| *own == id).map(|(_, identity)| identity);
         own.or_else(|| {
             let peer = state.present.get(&id).filter(|_| !state.newcomers.contains(&id))?;
-            Some(identity_of(peer.data_dir))
+            Some(DiskId(peer.data_dir).identity())
         })
     }
 
@@ -284,12 +285,12 @@ impl Doorkeeper {
     }
 
     /// Whether a node is a member, and no other data directory is known under its id. Records nothing.
-    pub(crate) fn would_admit(&self, (id, data_dir): Sender) -> bool {
+    pub(crate) fn would_admit(&self, (id, disk): Sender) -> bool {
         let state = self.lock();
-        let recorded = state.records.as_ref().and_then(|records| records.data_dirs.get(&id));
+        let recorded = state.records.as_ref().and_then(|records| records.disks.get(&id));
         let fits = |identity: &u64| match identity {
-            0 => recorded.is_none_or(|(known, _)| *known == data_dir),
-            _ => *identity == identity_of(data_dir),
+            0 => recorded.is_none_or(|(known, _)| *known == disk),
+            _ => *identity == disk.identity(),
         };
         state.named.get(&id).is_some_and(|named| named.keys().all(fits))
     }
@@ -309,12 +310,12 @@ impl Doorkeeper {
 
     /// Whether a message is to be processed. In a group whose log has another identity for the sender, only a
     /// newcomer's are, and none that counts for a majority.
-    pub(crate) fn counts(&mut self, group: GroupId, message: &Envelope, data_dir: u128) -> bool {
+    pub(crate) fn counts(&mut self, group: GroupId, message: &Envelope, disk: DiskId) -> bool {
         // The sender was admitted before its message was queued, so that change is seen here.
         if self.trusted.version != self.version.load(Ordering::Relaxed) {
             self.trusted = self.trusted_now();
         }
-        let sender = (message.from, data_dir);
+        let sender = (message.from, disk);
         self.trusted.includes(sender)
             || match self.lock().recognise(group, sender) {
                 Recognition::Meant => true,
@@ -326,7 +327,7 @@ impl Doorkeeper {
     #[cold]
     fn trusted_now(&self) -> Trusted {
         let state = self.lock();
-        let meant = |id: &NodeId, peer: &Incarnation| state.is_trusted(*id).then_some(peer.data_dir);
+        let meant = |id: &NodeId, peer: &Incarnation| state.is_trusted(*id).then_some(DiskId(peer.data_dir));
         let peers = state.present.iter().map(|(id, peer)| (*id, meant(id, peer))).collect();
         Trusted { version: self.version.load(Ordering::Relaxed), peers }
     }
@@ -400,10 +401,10 @@ impl Doorkeeper {
         let named: Vec<u64> = state.named.get(&peer).map_or(vec![0], |named| named.keys().copied().collect());
         // The check of identity 0, which is the last one here, records an unknown data directory. So it is only made if
         // all others have matched.
-        if named.into_iter().rev().all(|identity| self.is(state, peer, identity, incarnation.data_dir)) {
+        if named.into_iter().rev().all(|identity| self.is(state, peer, identity, DiskId(incarnation.data_dir))) {
             return Ok(true);
         }
-        let member = (peer, identity_of(incarnation.data_dir));
+        let member = (peer, DiskId(incarnation.data_dir).identity());
         let home = state.groups.get(&GroupId::FIRST).filter(|_| state.has_home);
         let is_at_home = home.is_some_and(|home| home.members.contains(&member));
         if is_at_home || incarnation.belongs_to.iter().any(|(group, at)| state.is_behind(*group, *at)) {
@@ -417,20 +418,20 @@ impl Doorkeeper {
 
     /// Whether a data directory has this identity. With identity 0 it must be the one on record for the peer; if there
     /// is none, this one is recorded. The record [may not be durable](Records::is_pending) yet.
-    fn is(&self, state: &mut DoorkeeperState, peer: NodeId, identity: u64, data_dir: u128) -> bool {
+    fn is(&self, state: &mut DoorkeeperState, peer: NodeId, identity: u64, disk: DiskId) -> bool {
         if identity != 0 {
-            return identity == identity_of(data_dir);
+            return identity == disk.identity();
         }
         let Some(records) = &mut state.records else { return true };
-        if let Some((known, _)) = records.data_dirs.get(&peer) {
-            return *known == data_dir;
+        if let Some((known, _)) = records.disks.get(&peer) {
+            return *known == disk;
         }
         records.ordered += 1;
-        let (write, disk, own) = (records.ordered, records.disk.clone(), self.clone());
-        records.data_dirs.insert(peer, (data_dir, write));
+        let (write, stored, own) = (records.ordered, records.stored.clone(), self.clone());
+        records.disks.insert(peer, (disk, write));
         self.version.fetch_add(1, Ordering::Relaxed);
         records.order(move || {
-            if disk.meet(peer, data_dir)? != Acquaintance::Known {
+            if stored.meet(peer, disk.0)? != Acquaintance::Known {
                 return Err(StorageError::engine("write the known peers", "the peer has another record"));
             }
             if let Some(records) = &mut own.lock().records {
@@ -474,16 +475,16 @@ impl DoorkeeperState {
     fn forget(&mut self) {
         let Some(records) = &mut self.records else { return };
         let dormant: BTreeSet<NodeId> = self.dormant.values().flatten().copied().collect();
-        let is_meant = |id, data_dir| {
+        let is_meant = |id, disk: DiskId| {
             let named = self.named.get(&id);
             dormant.contains(&id)
-                || named.is_some_and(|named| named.contains_key(&0) || named.contains_key(&identity_of(data_dir)))
+                || named.is_some_and(|named| named.contains_key(&0) || named.contains_key(&disk.identity()))
         };
-        let gone = records.data_dirs.extract_if(.., |id, (data_dir, _)| !is_meant(*id, *data_dir));
+        let gone = records.disks.extract_if(.., |id, (disk, _)| !is_meant(*id, *disk));
         let gone: Vec<NodeId> = gone.map(|(id, _)| id).collect();
         if !gone.is_empty() {
-            let disk = records.disk.clone();
-            records.order(move || disk.retain(|id, _| !gone.contains(&id)));
+            let stored = records.stored.clone();
+            records.order(move || stored.retain(|id, _| !gone.contains(&id)));
         }
     }
 
@@ -498,12 +499,12 @@ impl DoorkeeperState {
     }
 
     /// What a sender has said of itself, unless another node was admitted under its id since.
-    fn greeting(&self, (peer, data_dir): Sender) -> Option<&Incarnation> {
-        self.present.get(&peer).filter(|present| present.data_dir == data_dir)
+    fn greeting(&self, (peer, disk): Sender) -> Option<&Incarnation> {
+        self.present.get(&peer).filter(|present| DiskId(present.data_dir) == disk)
     }
 
-    fn recognise(&self, group: GroupId, (peer, data_dir): Sender) -> Recognition {
-        let greeting = self.greeting((peer, data_dir));
+    fn recognise(&self, group: GroupId, (peer, disk): Sender) -> Recognition {
+        let greeting = self.greeting((peer, disk));
         if greeting.is_some() && self.is_trusted(peer) {
             return Recognition::Meant;
         }
@@ -511,8 +512,8 @@ impl DoorkeeperState {
         let is_meant = match members.iter().find(|(id, _)| *id == peer) {
             None => true,
             // Unlike `Doorkeeper::is`, this does not record an unknown data directory as the founder's.
-            Some((_, 0)) => self.records.as_ref().is_none_or(|records| records.knows(peer, data_dir)),
-            Some((_, identity)) => *identity == identity_of(data_dir),
+            Some((_, 0)) => self.records.as_ref().is_none_or(|records| records.knows(peer, disk)),
+            Some((_, identity)) => *identity == disk.identity(),
         };
         let knows_better = |(named, at): &(GroupId, LogIndex)| *named == group && self.is_behind(group, *at);
         if is_meant {

@@ -9,8 +9,9 @@ use std::collections::BTreeMap;
 use raft_core::{AppendReject, Envelope, GroupId, LogIndex, Membership, Message, NodeId, Term};
 
 use super::admission::Sender;
-use super::member::{self, identity_of};
+use super::member;
 use super::origin::is_from_founder;
+use crate::base::disk_id::DiskId;
 
 /// The data directories of the members of all open groups.
 #[derive(Debug)]
@@ -37,11 +38,11 @@ struct MemberDisk {
 }
 
 impl Disks {
-    /// For the node `own`, whose storage has this `incarnation`.
-    pub(crate) fn new(own: NodeId, incarnation: Option<u128>) -> Self {
+    /// For the node `own`, whose storage is on this `disk`.
+    pub(crate) fn new(own: NodeId, disk: Option<DiskId>) -> Self {
         Disks {
             own,
-            own_identity: incarnation.map(identity_of),
+            own_identity: disk.map(DiskId::identity),
             are_passed_on: false,
             groups: foldhash::HashMap::default(),
         }
@@ -72,16 +73,16 @@ impl Disks {
     }
 
     /// Notes the sender of a message. Returns whether the group has met a member for the first time.
-    pub(crate) fn meet(&mut self, group: GroupId, (id, data_dir): Sender) -> bool {
-        if data_dir == 0 {
+    pub(crate) fn meet(&mut self, group: GroupId, (id, disk): Sender) -> bool {
+        if disk == DiskId::UNKNOWN {
             return false;
         }
         self.are_passed_on = true;
-        let Some(disk) = self.disk(group, id) else { return false };
-        if disk.identity == 0 {
-            disk.identity = identity_of(data_dir);
+        let Some(member) = self.disk(group, id) else { return false };
+        if member.identity == 0 {
+            member.identity = disk.identity();
         }
-        disk.identity == identity_of(data_dir) && !std::mem::replace(&mut disk.is_met, true)
+        member.identity == disk.identity() && !std::mem::replace(&mut member.is_met, true)
     }
 
     /// A message for a `peer` that only brings this node's data directory there; `None` once the log has that.
@@ -111,19 +112,20 @@ impl Disks {
     ///
     /// A node with a member's id and another data directory counts for no majority. It may still lead, or ask for votes:
     /// it may have replaced the member while this node was away. But such a node has joined, and has entries.
-    pub(crate) fn counts(&mut self, group: GroupId, message: &Envelope, data_dir: u128) -> bool {
-        if data_dir == 0 {
+    pub(crate) fn counts(&mut self, group: GroupId, message: &Envelope, disk: DiskId) -> bool {
+        if disk == DiskId::UNKNOWN {
             return true;
         }
-        let identity = identity_of(data_dir);
-        let Some(disk) = self.disk(group, message.from).filter(|disk| ![0, identity].contains(&disk.identity)) else {
+        let identity = disk.identity();
+        let Some(member) = self.disk(group, message.from).filter(|member| ![0, identity].contains(&member.identity))
+        else {
             return true;
         };
         let counts = match &message.body {
             Message::PreVote(request) | Message::RequestVote(request) => request.last_log.index > LogIndex::ZERO,
             other => !other.counts_for_a_majority() && !is_from_founder(other),
         };
-        if !counts && std::mem::replace(&mut disk.reported, identity) != identity {
+        if !counts && std::mem::replace(&mut member.reported, identity) != identity {
             tracing::error!(group = %group.name(), peer = %message.from,
                 "the peer is known here with another data directory, and is \
                 ignored. If its disk is lost, remove it from the group, and let it join with an empty storage");
@@ -157,26 +159,26 @@ mod tests {
 
     #[test]
     fn a_founder_is_the_first_that_was_seen_until_it_is_removed() {
-        let (mut disks, both) = (Disks::new(OWN, Some(11)), Membership::of_voters([OWN, PEER]));
+        let (mut disks, both) = (Disks::new(OWN, Some(DiskId(11))), Membership::of_voters([OWN, PEER]));
         disks.follow(GROUP, &both);
-        assert!(!disks.meet(GROUP, (PEER, 0)));
+        assert!(!disks.meet(GROUP, (PEER, DiskId(0))));
         assert_eq!([OWN, PEER].map(|id| disks.met(GROUP, id)), [None, None], "the transport may pass nothing on");
-        assert_eq!([21, 21, 23].map(|data_dir| disks.meet(GROUP, (PEER, data_dir))), [true, false, false]);
+        assert_eq!([21, 21, 23].map(|disk| disks.meet(GROUP, (PEER, DiskId(disk)))), [true, false, false]);
         disks.follow(GROUP, &both);
         assert_eq!([OWN, PEER].map(|id| disks.met(GROUP, id)), [Some(11), Some(21)]);
-        assert_eq!([21, 23, 0].map(|data_dir| disks.counts(GROUP, &vote(), data_dir)), [true, false, true]);
+        assert_eq!([21, 23, 0].map(|disk| disks.counts(GROUP, &vote(), DiskId(disk))), [true, false, true]);
         disks.follow(GROUP, &Membership::of_voters([OWN]));
         disks.follow(GROUP, &both);
-        assert!(disks.meet(GROUP, (PEER, 23)) && disks.counts(GROUP, &vote(), 23));
+        assert!(disks.meet(GROUP, (PEER, DiskId(23))) && disks.counts(GROUP, &vote(), DiskId(23)));
     }
 
     #[test]
     fn information_in_a_format_of_the_users_is_not_taken_for_an_identity() {
         let info = bytes::Bytes::from_static(&[0, 0, 7, 0, 0, 0, 0, 5]);
-        let mut disks = Disks::new(OWN, Some(11));
+        let mut disks = Disks::new(OWN, Some(DiskId(11)));
         disks.follow(GROUP, &Membership::of_voters([OWN, PEER]).with_info(OWN, info.clone()).with_info(PEER, info));
-        assert!(disks.meet(GROUP, (PEER, 21)));
-        assert_eq!([21, 23].map(|data_dir| disks.counts(GROUP, &vote(), data_dir)), [true, false]);
+        assert!(disks.meet(GROUP, (PEER, DiskId(21))));
+        assert_eq!([21, 23].map(|disk| disks.counts(GROUP, &vote(), DiskId(disk))), [true, false]);
         assert_eq!([disks.met(GROUP, OWN), disks.met(GROUP, PEER), disks.own_if_not_meant(GROUP)], [None; 3]);
     }
 
@@ -196,7 +198,10 @@ mod tests {
             messages[0].clone()
         };
         let messages = [vote(), asks(0), asks(5), leads(&[OWN, PEER]), leads(&[])];
-        assert!(messages.iter().all(|message| disks.counts(GROUP, message, 21)));
-        assert_eq!(messages.map(|message| disks.counts(GROUP, &message, 23)), [false, false, true, false, true]);
+        assert!(messages.iter().all(|message| disks.counts(GROUP, message, DiskId(21))));
+        assert_eq!(
+            messages.map(|message| disks.counts(GROUP, &message, DiskId(23))),
+            [false, false, true, false, true]
+        );
     }
 }

@@ -12,12 +12,6 @@ use raft_node_api::MemberInfo;
 
 use super::beginning::Beginning;
 
-/// The [`Membership::identity`] of a node with this data directory that joins a running cluster.
-pub(crate) fn identity_of(data_dir: u128) -> u64 {
-    // Never 0, which is the identity of founders.
-    (data_dir as u64) | 1
-}
-
 /// The information, with escapes for the characters that would act on a terminal.
 pub(crate) fn printable(info: &MemberInfo) -> MemberInfo {
     MemberInfo { address: harmless(&info.address), name: harmless(&info.name) }
@@ -36,7 +30,7 @@ fn over(own: &MemberInfo, known: &MemberInfo) -> MemberInfo {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 struct Entry {
     info: MemberInfo,
-    /// For a founder, the [identity](identity_of) of its data directory; 0 until a leader has written it, and for
+    /// For a founder, the [identity](crate::base::disk_id::DiskId::identity) of its data directory; 0 until a leader has written it, and for
     /// members that were added with their identity. One that was added without is treated as a founder. Once set, it never changes.
     founder: u64,
     /// The id of the cluster's founding. It is kept here because earlier versions pass over it. One member that has it
@@ -84,7 +78,7 @@ impl Entry {
     }
 }
 
-/// Identity of the data directory that the member has ([`identity_of`]); 0 for a founder until the log has it.
+/// Identity of the data directory that the member has; 0 for a founder until the log has it.
 ///
 /// A node with the member's id and another data directory is not the member: it may have forgotten what that one
 /// promised.

@@ -13,6 +13,7 @@ use tokio::sync::watch;
 use super::admission::{Doorkeeper, Sender};
 use super::disks::Disks;
 use super::member;
+use crate::base::disk_id::DiskId;
 
 /// Addresses of nodes (`host:port`).
 pub(crate) type Addresses = BTreeMap<NodeId, String>;
@@ -117,9 +118,9 @@ impl Roster {
     }
 
     /// Has the senders of messages judged by their data directories. For a transport of the user's, before a group is
-    /// opened. `incarnation` is that of this node's storage.
-    pub(crate) fn check_disks(&mut self, incarnation: Option<u128>) {
-        self.disks = Some(Disks::new(self.own, incarnation));
+    /// opened. `disk` is that of this node's storage.
+    pub(crate) fn check_disks(&mut self, disk: Option<DiskId>) {
+        self.disks = Some(Disks::new(self.own, disk));
     }
 
     /// Identity of the data directory of this node, or of a peer that it has met.
@@ -389,9 +390,9 @@ impl Roster {
 
     /// Whether a message counts. Votes, acknowledgements and requests for a read index do not if the sender only has a
     /// member's id, and not its disk.
-    pub(crate) fn counts(&mut self, group: GroupId, message: &Envelope, data_dir: u128) -> bool {
-        self.doorkeeper.counts(group, message, data_dir)
-            && self.disks.as_mut().is_none_or(|disks| disks.counts(group, message, data_dir))
+    pub(crate) fn counts(&mut self, group: GroupId, message: &Envelope, disk: DiskId) -> bool {
+        self.doorkeeper.counts(group, message, disk)
+            && self.disks.as_mut().is_none_or(|disks| disks.counts(group, message, disk))
     }
 
     /// Handles a message that did not count. If the peer has not said yet that it belongs to this group, its link is
@@ -726,7 +727,7 @@ mod tests {
         let core = Core::new(Config::new(NodeId(1), 0), Recovered::fresh(membership.clone()), Instant(0)).unwrap();
         let identities = [Some(7), Some(9), None].map(|incarnation| {
             let mut roster = Roster::new(Addresses::new(), own(), Doorkeeper::default());
-            roster.check_disks(incarnation);
+            roster.check_disks(incarnation.map(DiskId));
             roster.enter(GroupId::FIRST, ONE, (LogIndex(1), &membership), seen().0, &mut Peers::default());
             roster.own_identity(GroupId::FIRST, &core)
         });

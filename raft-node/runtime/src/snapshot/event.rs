@@ -7,6 +7,7 @@ use raft_core::{LogId, NodeId, SnapshotReceived};
 
 use super::directory::Stored;
 use super::source::{Carried, Growth};
+use crate::base::disk_id::DiskId;
 use crate::base::error::SnapshotError;
 
 /// Something that has happened to a snapshot of one group.
@@ -17,7 +18,7 @@ pub(crate) enum SnapshotEvent {
     /// A snapshot file is complete, or could not be made.
     Made(Result<Stored, SnapshotError>),
     /// A snapshot has arrived from a node with this data directory.
-    Received(SnapshotReceived, u128),
+    Received(SnapshotReceived, DiskId),
     /// A follower has got a snapshot, at this rate. [`Sent`](Self::Sent) follows.
     Carried(NodeId, Carried),
     /// A transfer has ended: see [`raft_core::Input::SnapshotSent`].

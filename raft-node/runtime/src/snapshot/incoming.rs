@@ -20,6 +20,7 @@ use super::removal::remove;
 use super::source::Growth;
 use super::staging::{Handle, Intake};
 use super::writers::Shelf;
+use crate::base::disk_id::DiskId;
 use crate::base::error::SnapshotFileError;
 use crate::base::files::reserve::Reserve;
 use crate::base::metrics::{SnapshotMetrics, count};
@@ -101,7 +102,7 @@ impl SnapshotReceiver for Incoming {
             busy: self.busy.clone(),
             shelves: self.shelves.clone(),
             from,
-            data_dir,
+            disk: DiskId(data_dir),
             metrics,
             progress: SnapshotProgress::of(if header.is_growing { 0 } else { header.size }),
         };
@@ -166,7 +167,7 @@ struct Claim {
     shelves: Arc<Mutex<BTreeMap<GroupId, Shelf>>>,
     from: NodeId,
     /// The sender's.
-    data_dir: u128,
+    disk: DiskId,
     metrics: Arc<SnapshotMetrics>,
     /// In `metrics` from when the transfer begins.
     progress: Arc<SnapshotProgress>,
@@ -371,7 +372,7 @@ fn arrived(
     let SnapshotHeader { term, epoch, meta, .. } = header;
     tracing::info!(group = %directory.group().name(), from = %claim.from, last = %meta.last, "a snapshot has arrived");
     let received = SnapshotReceived { from: claim.from, term, epoch, meta, id };
-    events.send(SnapshotEvent::Received(received, claim.data_dir));
+    events.send(SnapshotEvent::Received(received, claim.disk));
     Ok(())
 }
 

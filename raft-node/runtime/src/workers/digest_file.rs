@@ -22,6 +22,7 @@ use raft_core::{GroupId, LogId, LogIndex, NodeId, Term};
 use raft_storage::{RecoveredLog, StorageError, StorageReader};
 
 use crate::base::digest::{Checkpoint, Digest};
+use crate::base::disk_id::DiskId;
 use crate::base::files::layout::DIGEST;
 use crate::snapshot::names::sync_dir;
 
@@ -35,14 +36,14 @@ const PIECE: usize = 1 << 20;
 /// The identity of each peer that was found to differ, and the index at which it was.
 pub(crate) type Differing = BTreeMap<NodeId, (u64, LogIndex)>;
 
-type StoredDigest = (u8, u128, u64, u64, u64, u64, Vec<(u64, u64, u64)>);
+type StoredDigest = (u8, DiskId, u64, u64, u64, u64, Vec<(u64, u64, u64)>);
 
 /// A digest with its file. The applier adds to it, and another thread compares it.
 #[derive(Debug)]
 pub(crate) struct DigestFile {
     pub(crate) digest: Mutex<Digest>,
     pub(crate) differing: Mutex<Differing>,
-    incarnation: u128,
+    disk: DiskId,
     /// Locked while the file is written, and before the others.
     saved: Mutex<Saved>,
 }
@@ -73,13 +74,13 @@ impl DigestFile {
     /// Reads the file, and then the log up to the last entry that the state machine has `applied`.
     pub(crate) fn open(
         data_dir: &Path,
-        incarnation: u128,
+        disk: DiskId,
         (log, reader): (&RecoveredLog, &impl StorageReader),
         applied: LogId,
     ) -> Result<Self, StorageError> {
         let path = data_dir.join(DIGEST);
         let is_in_log = |id: LogId| log.term_at(id.index) == Some(id.term);
-        let (stored, differing) = fs::read(&path).ok().and_then(|bytes| decode(&bytes, incarnation)).unzip();
+        let (stored, differing) = fs::read(&path).ok().and_then(|bytes| decode(&bytes, disk)).unzip();
         let from = stored.filter(|stored| is_in_log(stored.last)).unwrap_or(Checkpoint::after(log.log_start));
         // Otherwise the machine has taken over a snapshot, and the log is about to follow.
         let mut digest = Digest::new(if is_in_log(applied) { from } else { Checkpoint::after(applied) });
@@ -93,7 +94,7 @@ impl DigestFile {
         }
         let differing = Mutex::new(differing.unwrap_or_default());
         let saved = Mutex::new(Saved { data_dir: data_dir.to_owned(), last: None, has_failed: false });
-        Ok(DigestFile { digest: Mutex::new(digest), differing, incarnation, saved })
+        Ok(DigestFile { digest: Mutex::new(digest), differing, disk, saved })
     }
 
     /// The last entry that is known to have been applied, in this life of the node or in an earlier one.
@@ -113,7 +114,7 @@ impl DigestFile {
     pub(crate) fn save(&self) {
         let mut saved = self.saved.lock();
         let checkpoint = self.digest.lock().checkpoint();
-        let bytes = encode(self.incarnation, checkpoint, &self.differing.lock());
+        let bytes = encode(self.disk, checkpoint, &self.differing.lock());
         let written = saved.write(&bytes);
         match &written {
             Ok(()) => saved.last = Some(checkpoint.last),
@@ -125,18 +126,14 @@ impl DigestFile {
 }
 
 /// The last applied entry according to the file, whether or not the log has it.
-pub(crate) fn stored_applied(data_dir: &Path, incarnation: u128) -> Option<LogId> {
-    let (checkpoint, _) = decode(&fs::read(data_dir.join(DIGEST)).ok()?, incarnation)?;
+pub(crate) fn stored_applied(data_dir: &Path, disk: DiskId) -> Option<LogId> {
+    let (checkpoint, _) = decode(&fs::read(data_dir.join(DIGEST)).ok()?, disk)?;
     Some(checkpoint.last)
 }
 
-pub(crate) fn encode(
-    incarnation: u128,
-    Checkpoint { origin, last, sum }: Checkpoint,
-    differing: &Differing,
-) -> Vec<u8> {
+pub(crate) fn encode(disk: DiskId, Checkpoint { origin, last, sum }: Checkpoint, differing: &Differing) -> Vec<u8> {
     let peers = differing.iter().take(MOST_PEERS).map(|(id, (identity, index))| (id.0, *identity, index.0));
-    let stored: StoredDigest = (FORMAT, incarnation, origin.0, last.term.0, last.index.0, sum, peers.collect());
+    let stored: StoredDigest = (FORMAT, disk, origin.0, last.term.0, last.index.0, sum, peers.collect());
     // Numbers can always be encoded.
     let mut body = postcard::to_vec(&stored).unwrap_or_default();
     body.resize(SECTOR - 4, 0);
@@ -144,12 +141,12 @@ pub(crate) fn encode(
 }
 
 /// `None` if the file is damaged, of another format, or was left by another log.
-pub(crate) fn decode(bytes: &[u8], incarnation: u128) -> Option<(Checkpoint, Differing)> {
+pub(crate) fn decode(bytes: &[u8], disk: DiskId) -> Option<(Checkpoint, Differing)> {
     let (_, body) = bytes.split_first_chunk().filter(|(crc, body)| **crc == crc32c::crc32c(body).to_be_bytes())?;
     let (format, owner, origin, term, index, sum, peers): StoredDigest = postcard::from_bytes(body).ok()?;
     let checkpoint = Checkpoint { origin: LogIndex(origin), last: LogId::new(Term(term), LogIndex(index)), sum };
     let differing = peers.into_iter().map(|(id, identity, index)| (NodeId(id), (identity, LogIndex(index))));
-    (format == FORMAT && owner == incarnation).then(|| (checkpoint, differing.collect()))
+    (format == FORMAT && owner == disk).then(|| (checkpoint, differing.collect()))
 }
 
 #[cfg(test)]
@@ -161,7 +158,7 @@ mod tests {
     use crate::base::digest::tests::{digest, entries};
 
     /// Opens the file beside a log with the entries after 20 up to 100.
-    fn open(dir: &Path, incarnation: u128, applied: u64) -> DigestFile {
+    fn open(dir: &Path, disk: DiskId, applied: u64) -> DigestFile {
         let (mut storage, id) = (MemoryStorage::default(), |index| LogId::new(Term(1), LogIndex(index)));
         let hard_state = Some(HardState { current_term: Term(1), voted_for: None });
         let write =
@@ -170,14 +167,14 @@ mod tests {
         let writes = [write(entries(1, 100, 0), None), write(Entries::new(), Some(start))];
         storage.write(&writes.map(|write| (GroupId::FIRST, write))).unwrap();
         let log = storage.recover(GroupId::FIRST).unwrap();
-        DigestFile::open(dir, incarnation, (&log, &storage.reader()), id(applied)).unwrap()
+        DigestFile::open(dir, disk, (&log, &storage.reader()), id(applied)).unwrap()
     }
 
     #[test]
     fn a_digest_goes_on_from_its_file_only_if_that_fits_the_log() {
         let dir = tempfile::tempdir().unwrap();
-        let found = |incarnation, applied| open(dir.path(), incarnation, applied).digest.lock().checkpoint();
-        let store = |checkpoint| fs::write(dir.path().join(DIGEST), encode(7, checkpoint, &Differing::new())).unwrap();
+        let found = |disk, applied| open(dir.path(), DiskId(disk), applied).digest.lock().checkpoint();
+        let store = |checkpoint| fs::write(dir.path().join(DIGEST), encode(DiskId(7), checkpoint, &Differing::new())).unwrap();
         let [saved, whole, from_the_log] =
             [(0, 50), (0, 80), (20, 80)].map(|(from, to)| digest(from, to, 0).checkpoint());
         assert_eq!(found(7, 80), from_the_log, "there is no file");
@@ -195,15 +192,15 @@ mod tests {
     fn differing_peers_are_kept_and_every_flipped_bit_is_noticed() {
         let dir = tempfile::tempdir().unwrap();
         let peers = (0..MOST_PEERS as u64).map(|id| (NodeId(u64::MAX - id), (u64::MAX, LogIndex(u64::MAX))));
-        let (file, peers) = (open(dir.path(), u128::MAX, 80), peers.collect::<Differing>());
+        let (file, peers) = (open(dir.path(), DiskId(u128::MAX), 80), peers.collect::<Differing>());
         file.differing.lock().clone_from(&peers);
         file.save();
-        assert_eq!(*open(dir.path(), u128::MAX, 80).differing.lock(), peers);
+        assert_eq!(*open(dir.path(), DiskId(u128::MAX), 80).differing.lock(), peers);
         let good = fs::read(dir.path().join(DIGEST)).unwrap();
         for bit in 0..SECTOR * 8 {
             let mut bad = good.clone();
             bad[bit / 8] ^= 1 << (bit % 8);
-            assert_eq!(decode(&bad, u128::MAX), None, "{bit}");
+            assert_eq!(decode(&bad, DiskId(u128::MAX)), None, "{bit}");
         }
     }
 }

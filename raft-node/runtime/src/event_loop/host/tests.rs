@@ -20,7 +20,6 @@ use crate::event_loop::open::{self, Plan};
 use crate::event_loop::outbox::Outbox;
 use crate::event_loop::ports::DriverPorts;
 use crate::event_loop::wiring::{Ends, Parts, Site, wire};
-use crate::peers::member::identity_of;
 use crate::snapshot::manager::Task;
 use crate::snapshot::policy::SnapshotPolicy;
 use crate::workers::applier::Job;
@@ -231,7 +230,7 @@ async fn a_queued_message_does_not_pass_for_one_of_the_node_that_was_admitted_si
     let leaders = with_host(|host| {
         run_group(host);
         let (doorkeeper, member) = (host.tools.doorkeeper.clone(), Incarnation { data_dir: 5, belongs_to: Vec::new() });
-        let membership = Membership::of_voters([1, 2].map(NodeId)).with_identity(NodeId(2), identity_of(5));
+        let membership = Membership::of_voters([1, 2].map(NodeId)).with_identity(NodeId(2), DiskId(5).identity());
         [8, 5].map(|data_dir| {
             doorkeeper.follow(GROUP, (LogIndex(1), &membership));
             assert_eq!((doorkeeper.check().0)(NodeId(2), &member), Ok(()));
@@ -249,7 +248,7 @@ async fn a_snapshot_does_not_pass_for_one_of_the_node_that_was_admitted_since() 
     let leaders = with_host(|host| {
         run_group(host);
         let (doorkeeper, member) = (host.tools.doorkeeper.clone(), Incarnation { data_dir: 5, belongs_to: Vec::new() });
-        let membership = Membership::of_voters([1, 2].map(NodeId)).with_identity(NodeId(2), identity_of(5));
+        let membership = Membership::of_voters([1, 2].map(NodeId)).with_identity(NodeId(2), DiskId(5).identity());
         doorkeeper.follow(GROUP, (LogIndex(1), &membership));
         assert_eq!((doorkeeper.check().0)(NodeId(2), &member), Ok(()));
         [8, 5].map(|data_dir| {

@@ -15,11 +15,11 @@ const OWN: NodeId = NodeId(3);
 
 #[test]
 fn a_start_keeps_the_binding_and_finishes_a_recovery() {
-    let bound = Record { data_dir: 1, id: Some(A), ..Record::default() };
+    let bound = Record { disk: DiskId(1), id: Some(A), ..Record::default() };
     let recovering = Record { next: Some(B), ..bound.clone() };
     let restoring = Record { id: None, ..recovering.clone() };
-    let founder = Log { data_dir: 1, is_founder: true, id: Some(A), names_this_node: true };
-    let emptied = Log { data_dir: 2, id: None, names_this_node: false, ..founder };
+    let founder = Log { disk: DiskId(1), is_founder: true, id: Some(A), names_this_node: true };
+    let emptied = Log { disk: DiskId(2), id: None, names_this_node: false, ..founder };
     let recovered = Log { id: Some(B), ..founder };
     for (case, stored, log, id, recovered_from) in [
         ("a restart", &bound, founder, Some(A), &[][..]),
@@ -40,7 +40,7 @@ fn a_start_keeps_the_binding_and_finishes_a_recovery() {
         ("a restore", &restoring, recovered, Some(B), &[]),
     ] {
         let expected =
-            Record { data_dir: log.data_dir, id, next: None, recovered_from: recovered_from.to_vec(), admitted: None };
+            Record { disk: log.disk, id, next: None, recovered_from: recovered_from.to_vec(), admitted: None };
         assert_eq!(at_start(stored.clone(), log), expected, "{case}");
     }
     let often = at_start(Record { recovered_from: vec![B; MOST_RECOVERIES], ..recovering }, recovered).recovered_from;

@@ -25,7 +25,7 @@ fn of(ids: &[u64]) -> Membership {
 fn of_who_joined_the_log_says_which_one_is_meant() {
     let doorkeeper = Doorkeeper::default();
     let check = doorkeeper.check();
-    let membership = of(&[1, 2]).with_identity(NodeId(2), identity_of(1 << 70 | 6));
+    let membership = of(&[1, 2]).with_identity(NodeId(2), DiskId(1 << 70 | 6).identity());
     assert_eq!(doorkeeper.follow(G[1], (LogIndex(1), &membership)), []);
     assert_eq!((check.0)(NodeId(2), &own(1 << 70 | 6)), Ok(()));
     let Err(Unwelcome::Another(why)) = (check.0)(NodeId(2), &own(8)) else { panic!("it is another") };
@@ -36,7 +36,7 @@ fn of_who_joined_the_log_says_which_one_is_meant() {
 #[test]
 fn a_successor_that_the_home_group_has_is_admitted_and_ignored_where_its_predecessor_is_a_member() {
     let (former, successor, stuck) = (1 << 70 | 6, 1 << 70 | 8, GroupId(77));
-    let with = |data_dir| of(&[1, 2]).with_identity(NodeId(2), identity_of(data_dir));
+    let with = |data_dir| of(&[1, 2]).with_identity(NodeId(2), DiskId(data_dir).identity());
     let mut doorkeeper = Doorkeeper::default();
     let check = doorkeeper.check();
     doorkeeper.note_home_group();
@@ -44,9 +44,9 @@ fn a_successor_that_the_home_group_has_is_admitted_and_ignored_where_its_predece
     doorkeeper.follow(GroupId::FIRST, (LogIndex(9), &with(successor)));
     assert!((check.0)(NodeId(2), &own(former)).is_err());
     assert_eq!((check.0)(NodeId(2), &own(successor)), Ok(()));
-    assert!(doorkeeper.counts(GroupId::FIRST, &vote(), successor));
-    assert!(!doorkeeper.counts(stuck, &vote(), successor));
-    assert!(!doorkeeper.may_ask(stuck, (NodeId(2), successor)));
+    assert!(doorkeeper.counts(GroupId::FIRST, &vote(), DiskId(successor)));
+    assert!(!doorkeeper.counts(stuck, &vote(), DiskId(successor)));
+    assert!(!doorkeeper.may_ask(stuck, (NodeId(2), DiskId(successor))));
 }
 
 #[test]
@@ -57,10 +57,10 @@ fn a_founder_whose_disk_the_program_names_counts_despite_the_record_of_its_prede
     assert!((check.0)(NodeId(2), &own(5)).is_ok());
     // A closed group keeps the record.
     doorkeeper.leave(G[2]);
-    doorkeeper.expect_founders(G[3], [(NodeId(2), identity_of(7))].into());
+    doorkeeper.expect_founders(G[3], [(NodeId(2), DiskId(7).identity())].into());
     assert_eq!(doorkeeper.follow(G[3], (LogIndex(1), &of(&[1, 2]))), [NodeId(2)]);
     assert!((check.0)(NodeId(2), &own(5)).is_err() && (check.0)(NodeId(2), &own(7)).is_ok());
-    assert!(doorkeeper.counts(G[3], &vote(), 7) && !doorkeeper.counts(G[3], &vote(), 5));
+    assert!(doorkeeper.counts(G[3], &vote(), DiskId(7)) && !doorkeeper.counts(G[3], &vote(), DiskId(5)));
 }
 
 struct Bench {
@@ -188,7 +188,7 @@ fn a_peer_that_is_replaced_while_its_record_is_written_is_refused_and_forgotten(
     let disk = bench.hang();
     let connection = connects(&doorkeeper, 5);
     doorkeeper.follow(G[1], (LogIndex(2), &of(&[1])));
-    doorkeeper.follow(G[1], (LogIndex(3), &of(&[1, 2]).with_identity(NodeId(2), identity_of(6))));
+    doorkeeper.follow(G[1], (LogIndex(3), &of(&[1, 2]).with_identity(NodeId(2), DiskId(6).identity())));
     drop(disk);
     assert!(matches!(connection.join().unwrap(), Err(Unwelcome::Another(_))));
     bench.stop();
@@ -200,16 +200,16 @@ fn a_peer_that_is_replaced_while_its_record_is_written_is_refused_and_forgotten(
 fn a_connected_peer_counts_as_the_founder_of_a_new_group_only_once_its_record_is_durable() {
     let mut bench = Bench::new();
     let (mut doorkeeper, check) = bench.start(&[]);
-    doorkeeper.follow(G[1], (LogIndex(1), &of(&[1, 2]).with_identity(NodeId(2), identity_of(5))));
+    doorkeeper.follow(G[1], (LogIndex(1), &of(&[1, 2]).with_identity(NodeId(2), DiskId(5).identity())));
     assert_eq!((check.0)(NodeId(2), &own(5)), Ok(()));
-    assert!(doorkeeper.counts(G[1], &vote(), 5));
+    assert!(doorkeeper.counts(G[1], &vote(), DiskId(5)));
     let disk = bench.hang();
     assert_eq!(doorkeeper.follow(G[2], (LogIndex(1), &of(&[1, 2]))), []);
-    assert_eq!([G[1], G[2]].map(|group| doorkeeper.counts(group, &vote(), 5)), [true, false]);
-    assert!(!doorkeeper.may_ask(G[2], (NodeId(2), 5)));
-    assert!(!doorkeeper.is_to_greet_again(Instant(0), G[2], (NodeId(2), 5)), "its connection stays");
+    assert_eq!([G[1], G[2]].map(|group| doorkeeper.counts(group, &vote(), DiskId(5))), [true, false]);
+    assert!(!doorkeeper.may_ask(G[2], (NodeId(2), DiskId(5))));
+    assert!(!doorkeeper.is_to_greet_again(Instant(0), G[2], (NodeId(2), DiskId(5))), "its connection stays");
     drop(disk);
-    eventually_blocking("it counts", || doorkeeper.clone().counts(G[2], &vote(), 5));
+    eventually_blocking("it counts", || doorkeeper.clone().counts(G[2], &vote(), DiskId(5)));
     assert_eq!(bench.on_disk(), [(NodeId(2), 5)]);
 }
 
@@ -248,7 +248,7 @@ fn who_was_replaced_in_all_groups_can_be_a_founder_of_the_next() {
         doorkeeper.follow(group, (LogIndex(1), &of(&[1, 2])));
     }
     assert!((check.0)(NodeId(2), &own(5)).is_ok());
-    let again = of(&[1, 2]).with_identity(NodeId(2), identity_of(6));
+    let again = of(&[1, 2]).with_identity(NodeId(2), DiskId(6).identity());
     for group in [G[1], G[2]] {
         assert!((check.0)(NodeId(2), &own(6)).is_err(), "group 2 means the other");
         doorkeeper.follow(group, (LogIndex(2), &of(&[1])));
@@ -263,11 +263,11 @@ fn who_was_replaced_in_all_groups_can_be_a_founder_of_the_next() {
 fn a_group_that_this_node_has_left_speaks_against_nobody() {
     let doorkeeper = Doorkeeper::default();
     let check = doorkeeper.check();
-    let (old, new) = ([5, 6]).map(|dir| of(&[1, 2]).with_identity(NodeId(2), identity_of(dir))).into();
+    let (old, new) = ([5, 6]).map(|dir| of(&[1, 2]).with_identity(NodeId(2), DiskId(dir).identity())).into();
     doorkeeper.follow(G[1], (LogIndex(1), &old));
     doorkeeper.follow(G[2], (LogIndex(1), &old));
     assert!((check.0)(NodeId(2), &own(5)).is_ok());
-    doorkeeper.follow(G[1], (LogIndex(2), &of(&[2]).with_identity(NodeId(2), identity_of(5))));
+    doorkeeper.follow(G[1], (LogIndex(2), &of(&[2]).with_identity(NodeId(2), DiskId(5).identity())));
     doorkeeper.follow(G[2], (LogIndex(3), &new));
     assert!((check.0)(NodeId(2), &own(6)).is_err(), "nobody knows yet that this node has left");
     doorkeeper.removed(G[1], LogIndex(2));
@@ -287,20 +287,23 @@ fn who_belongs_by_a_newer_membership_is_let_in_but_its_votes_do_not_count_yet() 
     let message = |body| Envelope { from: NodeId(2), to: NodeId(1), term: Term(7), body };
     let asks = message(Message::PreVote(VoteRequest { last_log: LogId::ZERO, transfer: false }));
     let votes = message(Message::RequestVoteReply(VoteReply { election: Term(7), granted: true }));
-    assert!(doorkeeper.counts(G[1], &votes, 5), "nobody else is here");
+    assert!(doorkeeper.counts(G[1], &votes, DiskId(5)), "nobody else is here");
     assert_eq!((check.0)(NodeId(2), &newcomer(9)), Ok(()));
     let reads = message(Message::ReadIndex(ReadIndex { id: 1 }));
-    assert_eq!([&asks, &votes, &reads].map(|message| doorkeeper.counts(G[1], message, 6)), [true, false, false]);
-    assert!(doorkeeper.may_ask(G[1], (NodeId(2), 6)));
+    assert_eq!(
+        [&asks, &votes, &reads].map(|message| doorkeeper.counts(G[1], message, DiskId(6))),
+        [true, false, false]
+    );
+    assert!(doorkeeper.may_ask(G[1], (NodeId(2), DiskId(6))));
 
     // The log here reaches the membership that names the new node 2.
     assert_eq!(doorkeeper.follow(G[1], (LogIndex(2), &of(&[1, 2, 3]))), []);
-    assert!(!doorkeeper.counts(G[1], &votes, 6));
+    assert!(!doorkeeper.counts(G[1], &votes, DiskId(6)));
     doorkeeper.follow(G[1], (LogIndex(5), &of(&[1])));
-    let joined = of(&[1, 2]).with_identity(NodeId(2), identity_of(6));
+    let joined = of(&[1, 2]).with_identity(NodeId(2), DiskId(6).identity());
     assert_eq!(doorkeeper.follow(G[1], (LogIndex(9), &joined)), []);
-    assert!(doorkeeper.counts(G[1], &votes, 6));
-    assert!(!doorkeeper.counts(G[1], &votes, 5), "the former node's vote was still in the queue");
+    assert!(doorkeeper.counts(G[1], &votes, DiskId(6)));
+    assert!(!doorkeeper.counts(G[1], &votes, DiskId(5)), "the former node's vote was still in the queue");
     let former = Incarnation { data_dir: 5, belongs_to: vec![(G[1], LogIndex(2))] };
     assert!((check.0)(NodeId(2), &former).is_err(), "the one whose place it has taken");
 }
@@ -316,10 +319,10 @@ fn a_message_is_judged_by_who_has_sent_it_and_not_by_who_was_admitted_last() {
     let (former, newcomer) = (own(5), Incarnation { data_dir: 6, belongs_to: vec![(G[1], LogIndex(9))] });
     for last in [&former, &newcomer, &former] {
         assert_eq!((check.0)(NodeId(2), last), Ok(()));
-        assert_eq!([5, 6].map(|data_dir| doorkeeper.counts(G[1], &votes, data_dir)), [true, false], "{last:?}");
+        assert_eq!([5, 6].map(|data_dir| doorkeeper.counts(G[1], &votes, DiskId(data_dir))), [true, false], "{last:?}");
     }
     // If the newcomer's connection is the one that still stands, it has to say again who it is.
-    let greets = |data_dir| doorkeeper.is_to_greet_again(Instant(0), G[1], (NodeId(2), data_dir));
+    let greets = |data_dir| doorkeeper.is_to_greet_again(Instant(0), G[1], (NodeId(2), DiskId(data_dir)));
     assert_eq!([5, 6].map(greets), [false, true]);
 }
 
@@ -340,11 +343,11 @@ fn who_was_replaced_in_one_group_is_nobody_in_the_others() {
     }
     let body = Message::PreVote(VoteRequest { last_log: LogId::ZERO, transfer: false });
     let asks = Envelope { from: NodeId(2), to: NodeId(1), term: Term(7), body };
-    assert_eq!([G[1], G[2]].map(|group| doorkeeper.counts(group, &asks, 6)), [true, false]);
-    assert_eq!([G[1], G[2]].map(|group| doorkeeper.may_ask(group, (NodeId(2), 6))), [true, false]);
+    assert_eq!([G[1], G[2]].map(|group| doorkeeper.counts(group, &asks, DiskId(6))), [true, false]);
+    assert_eq!([G[1], G[2]].map(|group| doorkeeper.may_ask(group, (NodeId(2), DiskId(6)))), [true, false]);
 
     // It may have opened group 2 only after it had connected: it is made to reconnect, with a backoff.
-    let asked = |ms, group| doorkeeper.is_to_greet_again(Instant::from_millis(ms), group, (NodeId(2), 6));
+    let asked = |ms, group| doorkeeper.is_to_greet_again(Instant::from_millis(ms), group, (NodeId(2), DiskId(6)));
     assert_eq!([5, 6, 1004, 1005, 3004, 3005].map(|ms| asked(ms, G[2])), [true, false, false, true, false, true]);
     assert!(!asked(1_000_000, G[1]), "there it is heard");
     // It names no new group, so the backoff goes on. Otherwise the connection would be reset again and again.
@@ -355,14 +358,14 @@ fn who_was_replaced_in_one_group_is_nobody_in_the_others() {
     // With the next connection it can name the other group, too.
     let later = Incarnation { data_dir: 6, belongs_to: vec![(G[2], LogIndex(8))] };
     assert_eq!((check.0)(NodeId(2), &later), Ok(()));
-    assert_eq!([G[1], G[2]].map(|group| doorkeeper.may_ask(group, (NodeId(2), 6))), [true, true]);
+    assert_eq!([G[1], G[2]].map(|group| doorkeeper.may_ask(group, (NodeId(2), DiskId(6)))), [true, true]);
 }
 
 #[test]
 fn a_node_names_the_groups_that_it_has_joined() {
     let doorkeeper = Doorkeeper::default();
-    let shown = doorkeeper.incarnation(NodeId(1), 6);
-    let joined = of(&[1, 2]).with_identity(NodeId(1), identity_of(6));
+    let shown = doorkeeper.incarnation(NodeId(1), DiskId(6));
+    let joined = of(&[1, 2]).with_identity(NodeId(1), DiskId(6).identity());
     doorkeeper.follow(G[1], (LogIndex(7), &joined));
     doorkeeper.follow(G[2], (LogIndex(8), &of(&[1, 2])));
     assert_eq!((shown.0)(), Incarnation { data_dir: 6, belongs_to: vec![(G[1], LogIndex(7))] });
@@ -409,7 +412,7 @@ fn who_came_in_before_a_group_was_open_is_judged_when_it_is() {
         [NodeId(2)],
         "it is not the one that is meant there"
     );
-    assert!(!doorkeeper.may_ask(G[1], (NodeId(2), 5)), "it may still be connected");
+    assert!(!doorkeeper.may_ask(G[1], (NodeId(2), DiskId(5))), "it may still be connected");
     assert_eq!(doorkeeper.met(NodeId(2)), None, "its identity would be written into the log as the founder's");
     assert!((check.0)(NodeId(2), &own(5)).is_err() && (check.0)(NodeId(2), &own(7)).is_err(), "nobody is both");
 }
@@ -430,10 +433,10 @@ fn founded_after_a_removal(meanwhile: fn(&Doorkeeper)) {
     meanwhile(&doorkeeper);
     for group in [G[2], G[3]] {
         assert_eq!(doorkeeper.follow(group, (LogIndex(1), &of(&[1, 2]))), [NodeId(2)], "it has to show itself again");
-        assert!(!doorkeeper.may_ask(group, (NodeId(2), 5)) && doorkeeper.met(NodeId(2)).is_none());
+        assert!(!doorkeeper.may_ask(group, (NodeId(2), DiskId(5))) && doorkeeper.met(NodeId(2)).is_none());
     }
     assert_eq!((check.0)(NodeId(2), &own(6)), Ok(()));
-    assert!(doorkeeper.may_ask(G[2], (NodeId(2), 6)) && (check.0)(NodeId(2), &own(5)).is_err());
+    assert!(doorkeeper.may_ask(G[2], (NodeId(2), DiskId(6))) && (check.0)(NodeId(2), &own(5)).is_err());
 }
 
 /// A node that has lost its disk goes on connecting after it was removed. Then its directory is emptied once more, and
@@ -446,8 +449,8 @@ fn what_connects_under_an_id_that_no_group_has_is_not_held_against_the_next() {
     assert_eq!((check.0)(NodeId(2), &own(5)), Ok(()));
     doorkeeper.follow(G[1], (LogIndex(2), &of(&[1])));
     assert_eq!((check.0)(NodeId(2), &own(8)), Ok(()));
-    doorkeeper.follow(G[1], (LogIndex(3), &of(&[1, 2]).with_identity(NodeId(2), identity_of(6))));
+    doorkeeper.follow(G[1], (LogIndex(3), &of(&[1, 2]).with_identity(NodeId(2), DiskId(6).identity())));
     assert_eq!((check.0)(NodeId(2), &own(6)), Ok(()));
     assert_eq!(doorkeeper.follow(G[2], (LogIndex(1), &of(&[1, 2]))), []);
-    assert!(doorkeeper.may_ask(G[1], (NodeId(2), 6)));
+    assert!(doorkeeper.may_ask(G[1], (NodeId(2), DiskId(6))));
 }

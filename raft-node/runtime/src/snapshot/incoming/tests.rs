@@ -56,7 +56,7 @@ fn a_snapshot_is_announced_with_the_data_directory_of_its_sender() {
     let (_, mut sink) = bench.incoming.begin_from(NodeId(1), 77, &bench.header).unwrap();
     sink.write(&bench.bytes).unwrap();
     sink.finish().unwrap();
-    assert!(matches!(bench.events.try_recv(), Ok(SnapshotEvent::Received(_, 77))));
+    assert!(matches!(bench.events.try_recv(), Ok(SnapshotEvent::Received(_, DiskId(77)))));
 }
 
 /// A stager that notes when it has begun, and in the end what it has read.
