@@ -32,6 +32,7 @@ fn runtime_imports_point_one_way() {
         "peers",
         "startup",
         "founding",
+        "lifecycle",
         "handle",
         "event_loop",
         "cluster",

@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 use quinn::{Connection, RecvStream, SendStream};
 use raft_core::NodeId;
-use tokio::sync::watch;
+use tokio::sync::{oneshot, watch};
 
 use crate::quic::endpoint::{Shared, origin, protocol};
 use crate::quic::inquiry;
@@ -33,8 +33,8 @@ pub trait Rules: Send + Sync + std::fmt::Debug {
     /// The explanation for the refused node.
     fn admit(&self, peer: NodeId, stated: Stated) -> Result<(), String>;
 
-    /// Answers an inquiry.
-    fn answer(&self, asker: Asker, question: Question) -> Answer;
+    /// Answers an inquiry through `reply`, now or later. If that is dropped, the asking node gets no answer.
+    fn answer(&self, asker: Asker, question: Question, reply: oneshot::Sender<Answer>);
 }
 
 /// The node that makes an inquiry.
@@ -56,8 +56,6 @@ pub(crate) struct FoundingState {
     pub(crate) rules: OnceLock<Arc<dyn Rules>>,
     /// The nodes of other foundings that were refused, each with the explanation and the time.
     refused: Mutex<BTreeMap<NodeId, (String, Instant)>>,
-    /// See [`Foundings::sought_by`].
-    pub(crate) sought_by: Mutex<Option<NodeId>>,
 }
 
 /// Tells a [`QuicTransport`](crate::QuicTransport) of its node's founding, and asks it about those of other nodes. Does
@@ -95,11 +93,6 @@ impl Foundings {
         let refused = self.0.upgrade().map_or_default(|shared| shared.founding.refused.lock().clone());
         let recent = refused.into_iter().filter(|(_, (_, at))| at.elapsed() < REPORTED_FOR);
         recent.map(|(node, (why, _))| (node, why)).collect()
-    }
-
-    /// The last node with a founding id that has asked who is here. Its cluster has a member at this node's address.
-    pub fn sought_by(&self) -> Option<NodeId> {
-        *self.0.upgrade()?.founding.sought_by.lock()
     }
 
     /// Asks whichever node is at `address`, where `peer` should be. `None` if no node with a certificate of this

@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 
 use quinn::Connection;
 use raft_core::NodeId;
+use tokio::sync::oneshot;
 
 use crate::quic::dial::{self, Dial};
 use crate::quic::endpoint::{Shared, certified_name, dialling};
@@ -61,12 +62,10 @@ pub(super) async fn answer(shared: &Shared, connection: &Connection, asker: Node
     let exchange = async {
         let rules = shared.founding.rules.get()?;
         let question: Question = receive_whole(connection).await?;
-        if question.founding.is_some() {
-            *shared.founding.sought_by.lock() = Some(asker);
-        }
         let looks_alike = has_same_name || shared.tls.borrow().names_hosts();
-        let answer = rules.answer(Asker { node: asker, has_same_name, looks_alike }, question);
-        send(connection, &answer).await;
+        let (reply, answer) = oneshot::channel();
+        rules.answer(Asker { node: asker, has_same_name, looks_alike }, question, reply);
+        send(connection, &answer.await.ok()?).await;
         // An answer that has not arrived when this end closes the connection would be lost.
         Some(connection.closed().await)
     };

@@ -33,7 +33,7 @@ use crate::base::requests::request::{
 use crate::base::requests::state::RaftState;
 use crate::base::requests::upkeep::Upkeep;
 use crate::base::requests::view::View;
-use crate::peers::status::Standing;
+use crate::lifecycle::standing::Standing;
 
 /// Size up to which a command's memory is freed by the caller that waits for it, and not by the loop, in bytes.
 ///

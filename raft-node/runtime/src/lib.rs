@@ -20,6 +20,9 @@ pub mod startup;
 #[doc(hidden)]
 pub mod founding;
 
+#[doc(hidden)]
+pub mod lifecycle;
+
 mod handle;
 
 mod event_loop;
@@ -57,6 +60,7 @@ pub use base::requests::request::{Proposal, ReadRequest};
 pub use base::requests::state::RaftState;
 pub use event_loop::control::GroupStatus;
 pub use handle::Raft;
+pub use lifecycle::standing::{Refusal, Standing};
 pub use node::backup::Backup;
 pub use node::backup::directory::{back_up, back_up_group};
 pub use node::builder::Builder;
@@ -68,7 +72,6 @@ pub use node::stopped::StoredLog;
 pub use node::survivor::Survivor;
 pub use node_handle::Node;
 pub use node_handle::group_options::GroupOptions;
-pub use peers::status::{Refusal, Standing};
 pub use raft_node_api::{
     Consistency, Cut, MemberInfo, Replies, RestoreError, Staged, Stager, StateMachine, Work, conformance, sessions,
 };

@@ -15,7 +15,7 @@ use raft_node::config::flags::is_same_address;
 use raft_node_client::Dialler;
 use raft_node_cluster::monitoring::Application as _;
 use raft_node_runtime::cluster::status;
-use raft_node_runtime::founding::rules;
+use raft_node_runtime::lifecycle::exit;
 use raft_node_runtime::repair::Repair;
 use raft_node_runtime::startup::Marker;
 use tokio::sync::watch;
@@ -125,7 +125,7 @@ impl InPlaceOfEtcd {
                 refused_since = None;
                 let others = ask_others_in_doubt(raft, application, &own).await;
                 let stated = *raft.foundings().own().borrow();
-                if rules::is_removed(&own, stated, &others) && !repair.is_running() {
+                if exit::is_removed(&own, stated, &others) && !repair.is_running() {
                     let again = AS_ETCD.join(own.id);
                     tracing::warn!(
                         etcd_msg = REMOVED,
@@ -159,7 +159,7 @@ impl InPlaceOfEtcd {
         let Some(caller) = caller else { return Ok(()) };
         let leader = status_of_leader(&self.config, drop_in, *id, caller.clone()).await;
         let is_own_address = |address: &str| is_same_address(address, &drop_in.address);
-        if leader.is_some_and(|leader| rules::stops_lone_founder(&leader, is_own_address)) {
+        if leader.is_some_and(|leader| exit::stops_lone_founder(&leader, is_own_address)) {
             if let Err(error) = Marker::OtherCluster.write(data_dir, &caller.address) {
                 tracing::warn!("{error}");
             }
@@ -189,7 +189,7 @@ async fn status_of_leader(
 fn why_refused(raft: &Raft, own: &Status) -> Option<String> {
     let standing = raft.standing().borrow().clone();
     let (member, replace) = (own.id.0, AS_ETCD.replace(own.id));
-    if rules::is_shut_out(own, &standing) {
+    if exit::is_shut_out(own, &standing) {
         return Some(format!(
             "member {member:x} has already been bootstrapped: the others know it with another data directory (is its \
              disk mounted?). If that is lost, run {replace}"

@@ -34,8 +34,9 @@ impl Rules for NoFounders {
         if stated == Stated::Founder { Err("no founders".to_owned()) } else { Ok(()) }
     }
 
-    fn answer(&self, asker: Asker, question: Question) -> Answer {
-        Answer { has_committed: true, admits: asker.has_same_name, was_recovered: question.founding.is_some() }
+    fn answer(&self, asker: Asker, question: Question, reply: tokio::sync::oneshot::Sender<Answer>) {
+        let was_recovered = question.founding.is_some();
+        reply.send(Answer { has_committed: true, admits: asker.has_same_name, was_recovered }).unwrap();
     }
 }
 

@@ -506,8 +506,8 @@ async fn beside_an_authority_only_listed_nodes_inquire_and_answer_with_the_secre
         fn admit(&self, _: NodeId, _: raft_net::founding::Stated) -> Result<(), String> {
             Ok(())
         }
-        fn answer(&self, _: Asker, _: Question) -> Answer {
-            Answer { has_committed: true, admits: true, was_recovered: false }
+        fn answer(&self, _: Asker, _: Question, reply: tokio::sync::oneshot::Sender<Answer>) {
+            reply.send(Answer { has_committed: true, admits: true, was_recovered: false }).unwrap();
         }
     }
     let is_answered = async |from: &Node, to: &Node| {

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use raft_core::driver::{Driver, RequestError};
 use raft_core::{
@@ -24,9 +24,9 @@ use crate::base::metrics::timings::Probe;
 use crate::base::requests::reply::Responder;
 use crate::base::requests::request::{Life, ReadRequest, Request, RequestBatch, Stopped, refuse};
 use crate::base::requests::state::RaftState;
-use crate::founding::binding::Binding;
 use crate::handle::Raft;
-use crate::peers::status::Participation;
+use crate::lifecycle::Lifecycle;
+use crate::lifecycle::event::Gate;
 use crate::snapshot::event::SnapshotEvent;
 use crate::snapshot::manager::Task;
 use crate::workers::applier::Progress;
@@ -45,8 +45,6 @@ pub(crate) struct Group {
     pub(crate) own: GroupState,
     /// Leadership transfers that somebody waits for.
     pub(crate) handover: Handover,
-    /// The node's [founding id](crate::founding). Only its home group has this.
-    pub(crate) binding: Option<Box<Binding>>,
     pub(crate) held: Held,
     pub(crate) progress: Arc<Progress>,
     /// What `progress` was last told. It lies elsewhere, and with many groups is not in the processor's cache.
@@ -63,8 +61,8 @@ pub(crate) struct Group {
     /// Measures the stages of writes, if that is switched on.
     pub(crate) probe: Probe,
     pub(crate) commits: Commits,
-    /// Whether this node takes part in it.
-    pub(crate) participation: Participation,
+    /// Set by the node's lifecycle.
+    pub(crate) gate: Gate,
     /// The group's handle, to be cloned for callers.
     pub(crate) raft: Raft,
     pub(crate) alarm: Alarm,
@@ -85,16 +83,21 @@ impl Group {
         self.driver.core().membership().1
     }
 
-    /// Whether this home group has bound the node to a founding id, and has an entry. The id alone may be left from a log
-    /// that is lost.
-    pub(crate) fn is_bound(&self) -> bool {
-        let has_id = self.binding.as_ref().is_some_and(|binding| binding.has_id());
-        has_id && self.driver.core().last_index() > LogIndex::ZERO
+    /// Whether the core may get inputs.
+    pub(crate) fn takes_part(&self) -> bool {
+        self.gate == Gate::Open
     }
 
     /// When the group needs a turn, even if nothing happens.
     pub(crate) fn deadline(&self) -> Instant {
-        self.handover.deadline(self.participation.deadline(|| self.driver.deadline()))
+        self.handover.deadline(if self.takes_part() { self.driver.deadline() } else { Instant::NEVER })
+    }
+
+    /// Tells the core the time if its deadline has come. Under a steady stream of messages the loop's timer never does.
+    pub(crate) fn wake_if_due(&mut self, now: Instant) {
+        if self.takes_part() && now >= self.deadline() {
+            self.driver.step(now, Input::Wake);
+        }
     }
 
     /// Handles a message from one of the node's threads.
@@ -156,7 +159,7 @@ impl Group {
     pub(crate) fn request<T: Transport>(&mut self, now: Instant, request: Request, node: &mut Outlets<T>) {
         let appends =
             matches!(request, Request::Propose { .. } | Request::Start { .. } | Request::ChangeMembership { .. });
-        if self.holds_commands() {
+        if self.holds_commands(&node.lifecycle) {
             if appends {
                 return self.held.push(request, self.driver.core().config().max_uncommitted_bytes);
             }
@@ -170,8 +173,15 @@ impl Group {
         self.handle(now, request, node);
     }
 
-    fn holds_commands(&self) -> bool {
-        self.binding.as_ref().is_some_and(|binding| binding.holds_commands(self.driver.core()))
+    fn holds_commands(&self, lifecycle: &Lifecycle) -> bool {
+        lifecycle.holds_commands(self.own.life.group, self.driver.core())
+    }
+
+    /// Makes sure that the membership has the cluster UUID after this `change`.
+    fn keep_cluster_id(&self, lifecycle: &Lifecycle, change: &mut MembershipChange) {
+        let transport = self.raft.foundings();
+        let group = (self.own.life.group, self.driver.core());
+        lifecycle.complete(group, |peer| transport.stated_by(peer), SystemTime::now(), change);
     }
 
     /// Handles the requests that were held, in their order.
@@ -217,9 +227,7 @@ impl Group {
                 let is_silent = |id| status.followers.iter().any(|f| f.id == id && f.silent_for >= patience);
                 // Otherwise what a silent member said of itself before would overwrite the new information.
                 change.info.iter().filter(|(id, _)| is_silent(*id)).for_each(|(id, _)| node.roster.forget_told(*id));
-                if let Some(binding) = &self.binding {
-                    binding.complete(core, &mut change);
-                }
+                self.keep_cluster_id(&node.lifecycle, &mut change);
                 self.own.origin.complete(core.membership().1, &mut change);
                 self.driver.change_membership(now, &change, responder);
             }
@@ -325,7 +333,7 @@ impl Group {
 
     /// Ends the group soon. A leader hands over first, so that the others need not wait until they miss it.
     fn leave(&mut self, now: Instant) {
-        if !self.participation.is_free() {
+        if !self.takes_part() {
             self.over = true;
             return;
         }
@@ -352,15 +360,9 @@ impl Group {
     /// `now` must have been read after all of that was taken in. Leases and promises depend on it, and what has come in
     /// must not seem younger than it is.
     pub(crate) fn turn<T: Transport>(&mut self, now: Instant, node: &mut Outlets<T>) {
-        // Under a steady stream of messages, the loop's timer never gets its turn.
-        if self.participation.is_free() && now >= self.deadline() {
-            self.driver.step(now, Input::Wake);
-        }
+        self.wake_if_due(now);
         self.hear_progress(now);
-        if let Some(binding) = &mut self.binding {
-            binding.follow(now, self.driver.core());
-        }
-        if !self.held.is_empty() && !self.holds_commands() {
+        if !self.held.is_empty() && !self.holds_commands(&node.lifecycle) {
             self.release(now, node);
         }
         let task = self.own.snapshots.task();
@@ -432,7 +434,7 @@ impl Group {
 
     /// Carries out the outputs of the core, and measures how far writes have come.
     fn carry_out<T: Transport>(&mut self, now: Instant, node: &mut Outlets<T>) {
-        if self.participation.holds_outputs() {
+        if self.gate == Gate::Closed {
             return;
         }
         self.probe.look(self.driver.core(), false);
@@ -453,15 +455,13 @@ impl Group {
         let core = self.driver.core();
         let info = node.roster.corrections(self.own.life.group, core.membership().1);
         let mut change = MembershipChange { info, ..MembershipChange::default() };
-        if let Some(binding) = &self.binding {
-            binding.complete(core, &mut change);
-        }
+        self.keep_cluster_id(&node.lifecycle, &mut change);
         if change.info.is_empty() {
             self.own.look_at_members = Instant::NEVER;
             return;
         }
         // The change may be refused now, or another one may come first: check again soon.
-        let is_urgent = self.holds_commands() || node.roster.records_only_in_log();
+        let is_urgent = self.holds_commands(&node.lifecycle) || node.roster.records_only_in_log();
         self.own.look_at_members = if is_urgent { now } else { now + core.config().heartbeat_interval };
         // Another change would cut the connection to a member that was removed by the last one, and may not know of
         // that yet.

@@ -5,7 +5,7 @@
 //!
 //! The work of a turn is proportional to the groups in which something has happened. The others are not even looked at.
 
-mod bootstrap;
+mod lifecycle;
 
 use std::collections::HashSet;
 use std::pin::pin;
@@ -14,12 +14,11 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use raft_core::driver::Budgets;
-use raft_core::{Envelope, GroupId, Input, Instant, LogIndex, NodeId};
+use raft_core::{Envelope, GroupId, Input, Instant, NodeId};
 use raft_net::{Inbound, Transport};
 use raft_node_api::MemberInfo;
 use tokio::sync::{mpsc as queue, watch};
 
-use self::bootstrap::{BARRED, forget_new_cluster};
 use super::alarms::Alarms;
 use super::control::{Asked, Control, GroupFiles, GroupStatus};
 use super::group::Group;
@@ -29,9 +28,11 @@ use super::ports::Outlets;
 use crate::base::disk_id::DiskId;
 use crate::base::error::{Fatal, GroupError};
 use crate::base::requests::request::{Life, Request, Stopped, refuse};
+use crate::lifecycle::event::Event;
+use crate::lifecycle::standing::{Refusal, Standing};
+use crate::lifecycle::{HomeStart, depends_on_others};
 use crate::peers::origin::MessageVerdict;
 use crate::peers::roster::LocalMember;
-use crate::peers::status::{Advance, Participation, Reception, depends_on_others};
 use crate::snapshot::event::SnapshotEvent;
 use crate::workers::inbox::{Internal, News};
 use crate::workers::queries::Spent;
@@ -90,13 +91,10 @@ pub(crate) struct Host<T> {
     inlets: Inlets,
     outlets: Outlets<T>,
     tools: Tools,
-    reception: Reception,
+    /// Shows the lifecycle to the handles.
+    standing: watch::Sender<Standing>,
     /// If the node has a home group: tells how that has ended, when all work for it is done. The node ends with it.
     home: Option<watch::Receiver<Stopped>>,
-    /// Whether the other groups must wait for the home group to [bind](Group::is_bound) the node.
-    awaits_home: bool,
-    /// Whether a group has had an entry since the start.
-    has_data: bool,
     /// The node was asked to stop.
     stopping: bool,
     /// The result of the loop, set when it is to end.
@@ -111,7 +109,7 @@ impl<T: Transport> Host<T> {
         inlets: Inlets,
         outlets: Outlets<T>,
         tools: Tools,
-        reception: Reception,
+        standing: watch::Sender<Standing>,
         strays: Arc<AtomicU64>,
     ) -> Self {
         Host {
@@ -124,10 +122,8 @@ impl<T: Transport> Host<T> {
             inlets,
             outlets,
             tools,
-            reception,
+            standing,
             home: None,
-            awaits_home: false,
-            has_data: false,
             stopping: false,
             ended: None,
             lives: 0,
@@ -168,7 +164,8 @@ impl<T: Transport> Host<T> {
         let (mut now, mut set_to) = (self.now(), Instant::NEVER);
         loop {
             let permit_at = self.budgets.as_ref().map_or(Instant::NEVER, Budgets::deadline);
-            let due = self.alarms.next().unwrap_or(Instant::NEVER).min(permit_at);
+            let due =
+                self.alarms.next().unwrap_or(Instant::NEVER).min(permit_at).min(self.outlets.lifecycle.deadline());
             // Moving the timer costs more than waking up once too early.
             // While the machine is suspended the timer stands still, and the clock does not.
             if due < set_to || timer.is_elapsed() || set_to <= now {
@@ -216,13 +213,13 @@ impl<T: Transport> Host<T> {
                 activate(&mut self.active, group);
             }
         }
+        if now >= self.outlets.lifecycle.deadline() {
+            self.step_lifecycle(now, Event::Time);
+        }
         // The groups that get permits take a second turn. That ends when the windows to the followers are full.
         let mut since = now;
         loop {
             self.give_turns(now, &mut since).await;
-            if self.awaits_home && self.groups.get(&GroupId::FIRST).is_some_and(|home| home.is_bound()) {
-                self.end_wait_for_home(now);
-            }
             while let Some(permit) = self.budgets.as_mut().and_then(|budgets| budgets.next_permit(now)) {
                 // It is open, or the budgets would have forgotten it.
                 let Some(group) = self.groups.get_mut(&permit.group()) else { continue };
@@ -266,26 +263,15 @@ impl<T: Transport> Host<T> {
                 tokio::task::yield_now().await;
                 *since = self.now();
             }
+            if self.outlets.lifecycle.watches(id) {
+                self.groups.get_mut(&id).into_iter().for_each(|group| group.wake_if_due(now));
+                self.step_lifecycle(now, Event::Turn(id));
+            }
             let Some(group) = self.groups.get_mut(&id) else { continue };
             group.active = false;
-            let advice = self.tools.advice;
-            match self.reception.advance(now, &mut group.participation) {
-                Some(Advance::HasAsked) => group.driver.restart_election_timer(now),
-                Some(Advance::WaitsFor(missing)) => {
-                    tracing::warn!(group = %id.name(),
-                        "{}", advice.awaits_founders(&missing, &group.raft.addresses().borrow()));
-                }
-                Some(Advance::SoughtBy(peer)) => tracing::error!("{}", advice.is_sought(self.tools.id, peer)),
-                None => {}
-            }
             self.outlets.spent = Spent::among(groups);
             self.outlets.outbox.open(groups);
             group.turn(now, &mut self.outlets);
-            if !self.has_data && group.driver.core().last_index() > LogIndex::ZERO {
-                self.has_data = true;
-                self.reception.has_data();
-                forget_new_cluster(&self.tools);
-            }
             if group.over {
                 self.end(id, Ok(()));
             } else {
@@ -297,7 +283,8 @@ impl<T: Transport> Host<T> {
                 self.alarms.set(now, id, &mut group.alarm, due);
             }
         }
-        // Reuses the allocation: nothing became active meanwhile.
+        // Reuses the allocation. Only groups whose gates have changed became active meanwhile.
+        active.append(&mut self.active);
         self.active = active;
     }
 
@@ -337,15 +324,15 @@ impl<T: Transport> Host<T> {
             }
             Happened::Internal(News::Gone(group)) => drop(self.taken.remove(&group)),
             Happened::Internal(News::Fatal(fatal)) => return Err(fatal),
-            Happened::Internal(News::Answered { peer, address, answer }) => {
-                self.answered(now, peer, address, answer)?;
-            }
+            Happened::Internal(News::Lifecycle(news)) => self.lifecycle_news(now, news),
             Happened::Network(Inbound::Messages { group, data_dir, messages }) => {
                 self.deliver(now, group, DiskId(data_dir), messages);
             }
             Happened::Network(Inbound::LinkReset { peer }) => self.link_reset(now, peer),
             Happened::Network(Inbound::Accepted { peer }) => self.accepted(now, peer),
-            Happened::Network(Inbound::Refused { peer, code, reason }) => self.refused(peer, code, reason),
+            Happened::Network(Inbound::Refused { peer, code, reason }) => {
+                self.step_lifecycle(now, Event::Refused(peer, Refusal { code, reason }));
+            }
             Happened::Network(Inbound::Introduced { peer, address }) => {
                 let Outlets { roster, transport, .. } = &mut self.outlets;
                 roster.introduce(peer, &address, transport);
@@ -357,7 +344,7 @@ impl<T: Transport> Host<T> {
             Happened::Request(Asked::Group(life, request)) => match find(&mut self.groups, life) {
                 Some(group) => {
                     activate(&mut self.active, group);
-                    if group.participation.is_free() {
+                    if group.takes_part() {
                         group.request(now, request, &mut self.outlets);
                     } else {
                         group.decline(now, request, &mut self.outlets);
@@ -387,11 +374,10 @@ impl<T: Transport> Host<T> {
             self.strays.fetch_add(messages.len() as u64, Ordering::Relaxed);
             return tracing::debug!(group = %id.name(), "messages for a group that is not here");
         };
-        if !group.participation.is_free() {
+        if !group.takes_part() {
             // This node takes no part yet. The peers send again what matters.
             if let Some(message) = messages.first() {
-                self.reception.hears(message.from, &mut group.participation);
-                activate(&mut self.active, group);
+                self.step_lifecycle(now, Event::Heard { group: id, peer: message.from });
             }
             return;
         }
@@ -429,7 +415,7 @@ impl<T: Transport> Host<T> {
             return self.end(life.group, Err(why));
         }
         if let Internal::Snapshot(SnapshotEvent::Received(received, disk)) = &internal
-            && !(group.participation.is_free()
+            && !(group.takes_part()
                 && group.own.origin.takes(received)
                 && self.outlets.roster.may_ask(life.group, (received.from, *disk)))
         {
@@ -438,8 +424,7 @@ impl<T: Transport> Host<T> {
             activate(&mut self.active, group);
             return tracing::debug!(group = %life.group.name(), from = %received.from, "a snapshot that does not count");
         }
-        if matches!(internal, Internal::Core(_) | Internal::Snapshot(SnapshotEvent::Sent { .. }))
-            && !group.participation.is_free()
+        if matches!(internal, Internal::Core(_) | Internal::Snapshot(SnapshotEvent::Sent { .. })) && !group.takes_part()
         {
             return tracing::debug!(group = %life.group.name(), "not while it takes no part");
         }
@@ -450,11 +435,21 @@ impl<T: Transport> Host<T> {
     /// Tells each group that has to do with a peer that the connection to it was made or lost.
     fn link_reset(&mut self, now: Instant, peer: NodeId) {
         for (id, group) in &mut self.groups {
-            if group.participation.is_free() && self.outlets.roster.concerns(*id, peer) {
+            if group.takes_part() && self.outlets.roster.concerns(*id, peer) {
                 activate(&mut self.active, group);
                 group.driver.step(now, Input::LinkReset(peer));
                 self.outlets.roster.greet(*id, peer, &mut self.outlets.transport);
             }
+        }
+    }
+
+    /// Handles the news that a peer has admitted this node.
+    fn accepted(&mut self, now: Instant, peer: NodeId) {
+        self.step_lifecycle(now, Event::Accepted(peer));
+        // The leader may have waited for this peer before it corrects the membership.
+        if let Some(home) = self.groups.get_mut(&GroupId::FIRST).filter(|_| self.home.is_some()) {
+            home.own.look_at_members = Instant(0);
+            activate(&mut self.active, home);
         }
     }
 
@@ -520,6 +515,12 @@ impl<T: Transport> Host<T> {
 
     /// Adds a group that was opened to the loop.
     pub(crate) fn install(&mut self, opened: Opened) -> Result<(), GroupError> {
+        let event = Event::Opened(opened.group.life().group);
+        self.add(opened, event)
+    }
+
+    /// Adds a group, and tells the lifecycle of it with this `event`.
+    fn add(&mut self, opened: Opened, event: Event) -> Result<(), GroupError> {
         if self.stopping {
             opened.discard();
             return Err(GroupError::ShuttingDown);
@@ -528,15 +529,6 @@ impl<T: Transport> Host<T> {
         let id = reservation.keep().group;
         self.taken.remove(&id);
         let is_home = self.is_home(id);
-        group.participation = if self.awaits_home && !is_home {
-            self.reception.await_home(true);
-            Participation::AwaitsHome
-        } else {
-            self.reception.participation(self.tools.now(), group.driver.core())
-        };
-        if group.participation == Participation::Barred {
-            tracing::error!(group = %id.name(), "{BARRED}");
-        }
         if shelf.directory.is_some() {
             self.outlets.incoming.add(id, shelf);
         }
@@ -554,6 +546,7 @@ impl<T: Transport> Host<T> {
         roster.led_by(id, core.current_term(), None, transport);
         activate(&mut self.active, &mut group);
         self.groups.insert(id, Box::new(group));
+        self.step_lifecycle(self.now(), event);
         Ok(())
     }
 
@@ -571,12 +564,13 @@ impl<T: Transport> Host<T> {
         self.log_budget = LogBudget::new(bytes);
     }
 
-    /// Adds the home group to the loop, before any other group.
-    pub(crate) fn install_home(&mut self, opened: Opened) -> Result<(), GroupError> {
+    /// Adds the home group to the loop, before any other group. Only with a `start` is the node bound to a cluster UUID.
+    pub(crate) fn install_home(&mut self, opened: Opened, start: Option<HomeStart>) -> Result<(), GroupError> {
         self.home = Some(opened.group.stopped.subscribe());
-        self.awaits_home = opened.group.binding.is_some();
         self.outlets.roster.prefer_home();
-        self.install(opened)
+        let Some(start) = start else { return self.install(opened) };
+        self.connect_lifecycle();
+        self.add(opened, Event::HomeOpened(start))
     }
 
     fn is_home(&self, group: GroupId) -> bool {
@@ -591,6 +585,7 @@ impl<T: Transport> Host<T> {
             budgets.forget(id, &mut group.driver);
         }
         self.taken.insert(id);
+        self.step_lifecycle(self.now(), Event::Closed(id));
         // Without a failure the home group ends only when the node stops, and the other groups may still hand over.
         if self.is_home(id) && result.is_err() {
             self.ended = Some(result.clone());

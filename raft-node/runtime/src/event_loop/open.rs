@@ -37,11 +37,12 @@ use crate::base::threads::cancel::CallOff;
 use crate::base::threads::clock::Clock;
 use crate::base::threads::liveness::Presence;
 use crate::handle::{Links, Raft};
+use crate::lifecycle::event::Gate;
+use crate::lifecycle::standing::Standing;
 use crate::peers::admission::Doorkeeper;
 use crate::peers::member;
 use crate::peers::origin::Origin;
 use crate::peers::roster::Addresses;
-use crate::peers::status::{Participation, Standing};
 use crate::snapshot::directory::Directory;
 use crate::snapshot::file::FileReader;
 use crate::snapshot::incoming::Incoming;
@@ -293,7 +294,6 @@ pub(crate) fn open<M: StateMachine>(
         driver: Driver::new(core),
         own,
         handover: Handover::default(),
-        binding: None,
         held: Held::default(),
         progress,
         seen: LogIndex::ZERO,
@@ -307,8 +307,8 @@ pub(crate) fn open<M: StateMachine>(
         stopped,
         probe: Probe::new(marker),
         commits: Commits::default(),
-        // Decided when the group is installed in the loop.
-        participation: Participation::Barred,
+        // The lifecycle may close it when the group is installed in the loop.
+        gate: Gate::Open,
         raft: Raft::new(tools.id, life, tools.address, metrics, links),
         alarm: Alarm::default(),
         charge: Charge::default(),

@@ -18,6 +18,7 @@ use crate::base::metrics::durations::Durations;
 use crate::base::metrics::timings::{Pulse, Timings};
 use crate::base::requests::reply::{Flusher, Outcome, Responder};
 use crate::base::requests::request::{Life, ReadRequest};
+use crate::lifecycle::Lifecycle;
 use crate::peers::origin::Origin;
 use crate::peers::roster::Roster;
 use crate::snapshot::incoming::Incoming;
@@ -31,6 +32,7 @@ use crate::workers::reader::Question;
 pub(crate) struct Outlets<T> {
     pub(crate) transport: T,
     pub(crate) roster: Roster,
+    pub(crate) lifecycle: Lifecycle,
     pub(crate) outbox: Outbox,
     pub(crate) reader: mpsc::Sender<Question>,
     pub(crate) incoming: Arc<Incoming>,

@@ -33,9 +33,9 @@ use crate::base::requests::reply::Flusher;
 use crate::base::requests::request::Stopped;
 use crate::base::threads::cancel::CallOff;
 use crate::base::threads::clock::Clock;
+use crate::lifecycle::{Lifecycle, Wait};
 use crate::peers::admission::Doorkeeper;
 use crate::peers::roster::Roster;
-use crate::peers::status::{Reception, Wait};
 use crate::snapshot::incoming::Incoming;
 use crate::snapshot::rate_limiter::RateLimiter;
 use crate::snapshot::writers;
@@ -80,7 +80,7 @@ pub(crate) struct Parts<S, T> {
     /// Both ends of the queue to the loop.
     pub(crate) inbox: (Inbox, mpsc::UnboundedReceiver<News>),
     pub(crate) room: Room,
-    /// How to wait for the other founders before taking part, if nothing was ever written here: see [`Reception`].
+    /// How to wait for the other initial members before taking part, if nothing was ever written here.
     pub(crate) wait: Option<Wait>,
     /// Only with the built-in storage.
     pub(crate) monitor: Option<Monitor>,
@@ -162,7 +162,7 @@ pub(crate) fn wire<S: Storage, T: Transport, H>(
     let Site { id, configured, info, data_dir, applier_threads, timings, snapshot_rate, advice } = site;
     let Parts { storage, mut transport, network, clients, address, mut metrics, log, .. } = parts;
     let Parts { disk, doorkeeper, inbox: (inbox, internal), room, wait, monitor, reports, .. } = parts;
-    let reception = Reception::new(wait);
+    let standing = watch::Sender::default();
     metrics.timings.clone_from(&timings);
     let (requests, asked) = mpsc::unbounded_channel();
     let (reader, reader_thread) = reader::spawn(storage.reader(), inbox.clone())?;
@@ -197,7 +197,7 @@ pub(crate) fn wire<S: Storage, T: Transport, H>(
         requests: requests.clone(),
         address,
         doorkeeper: doorkeeper.clone(),
-        standing: reception.watch(),
+        standing: standing.subscribe(),
         reports: reports.clone(),
         forwarder: parts.forwarder,
         metrics: metrics.clone(),
@@ -224,6 +224,7 @@ pub(crate) fn wire<S: Storage, T: Transport, H>(
     let outlets = Outlets {
         transport,
         roster,
+        lifecycle: Lifecycle::new(wait),
         outbox: Outbox::new(writer.scribe),
         reader,
         incoming,
@@ -237,7 +238,7 @@ pub(crate) fn wire<S: Storage, T: Transport, H>(
         spent: Spent::default(),
     };
     let inlets = Inlets { internal, network, requests: asked };
-    let mut host = Host::new(inlets, outlets, tools, reception, metrics.strays);
+    let mut host = Host::new(inlets, outlets, tools, standing, metrics.strays);
     match begin(&mut host, ends) {
         Ok(handle) => Ok((
             Wired { host, threads, monitor, periodic: started.try_iter().collect(), reports, stopped },

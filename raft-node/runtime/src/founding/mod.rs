@@ -12,10 +12,4 @@ pub(crate) mod record;
 
 pub mod rules;
 
-pub(crate) mod judge;
-pub(crate) mod seniority;
-
-pub(crate) mod binding;
-pub(crate) mod inquiries;
-
 pub use record::stored;

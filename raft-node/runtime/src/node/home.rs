@@ -1,9 +1,8 @@
 //! A node's home group, and what the node has through it: the founding id, the comparison of digests, and the scrub.
 
-use std::sync::Arc;
-
 use raft_core::GroupId;
 use raft_net::Transport;
+use raft_net::founding::FoundingId;
 use raft_node_api::StateMachine;
 
 use super::{compare, scrub};
@@ -11,9 +10,9 @@ use crate::base::error::StartError;
 use crate::event_loop::host::Host;
 use crate::event_loop::open::{self, Opened, Plan, Reservation, Tools};
 use crate::event_loop::wiring::Ends;
-use crate::founding::binding::{self, Binding};
-use crate::founding::inquiries::Inquiries;
+use crate::founding::record::Record;
 use crate::handle::Raft;
+use crate::lifecycle::HomeStart;
 
 /// [`open::open`] for a state machine whose type the node's builder does not know.
 pub(super) type OpenMachine = Box<dyn FnOnce(&Tools, Reservation, Plan) -> Result<Opened, StartError> + Send>;
@@ -41,13 +40,8 @@ impl Home {
         let raft = opened.group.raft.clone().ends_with(ends.stopped.clone());
         opened.group.raft = raft.clone();
         let digest = opened.digest.clone();
-        if let Some(inquiries) = bind(&tools, &mut opened)? {
-            if is_reachable {
-                host.listen_to(raft.foundings());
-            }
-            ends.runtime.spawn(inquiries.run());
-        }
-        host.install_home(opened).map_err(|_| StartError::Died)?;
+        let start = start_of(&tools, is_reachable)?;
+        host.install_home(opened, start).map_err(|_| StartError::Died)?;
         // Sending does not fail: the caller has the other end.
         if let (Some(digest), Some(reports)) = (digest, &tools.reports) {
             let _ = ends.periodic.send(compare::spawn(raft.clone(), digest, reports, tools.inbox.clone())?);
@@ -59,28 +53,9 @@ impl Home {
     }
 }
 
-/// Gives the group the node's binding to a founding id, unless the node has a transport of the user's. Returns the task
-/// that belongs to the binding.
-fn bind(tools: &Tools, home: &mut Opened) -> Result<Option<Inquiries>, StartError> {
-    let (Some(dir), Some(reports)) = (&tools.data_dir, &tools.reports) else { return Ok(None) };
-    let group = &mut home.group;
-    let parts = binding::BindingParts {
-        dir: dir.clone(),
-        disk: tools.disk,
-        transport: reports.foundings(),
-        doorkeeper: tools.doorkeeper.clone(),
-        writer: Arc::downgrade(&tools.writer),
-    };
-    let binding = Binding::open(parts, group.driver.core())?;
-    let judge = binding.judge();
-    group.binding = Some(Box::new(binding));
-    Ok(Some(Inquiries {
-        id: tools.id,
-        disk: tools.disk,
-        judge,
-        reports: reports.clone(),
-        addresses: group.raft.addresses(),
-        standing: group.raft.standing(),
-        inbox: tools.inbox.clone(),
-    }))
+/// What the node's lifecycle needs to bind the node to a cluster UUID. `None` with a transport of the user's.
+fn start_of(tools: &Tools, is_reachable: bool) -> Result<Option<HomeStart>, StartError> {
+    let (Some(dir), Some(_)) = (&tools.data_dir, &tools.reports) else { return Ok(None) };
+    let record = Record::read(dir).map_err(|error| StartError::data_dir(dir, error))?;
+    Ok(Some(HomeStart { record, disk: tools.disk, unused_id: FoundingId::random(), is_reachable }))
 }

@@ -24,9 +24,9 @@ use crate::base::metrics::timings::Timings;
 use crate::event_loop::host::Host;
 use crate::event_loop::open::{self, Room};
 use crate::event_loop::wiring::{Ends, Parts, Site, wire};
+use crate::lifecycle::Wait;
 use crate::node_handle::Node;
 use crate::peers::admission::Doorkeeper;
-use crate::peers::status::Wait;
 use crate::startup::{Interrupted, LogState, Marker, Mode, Outcome, Request, Stored, plan};
 use crate::workers::data_dir::{self, Monitor};
 use crate::workers::inbox::Inbox;
@@ -118,8 +118,8 @@ impl NodeSettings {
             let limits = &settings.limits;
             // By then a peer that can be reached has connected, whichever of the two dials. At worst its last attempt,
             // or its connection to this node from before a restart, first had to time out.
-            let patience = limits.handshake_timeout.max(limits.idle_timeout).saturating_add(limits.dial_backoff_max);
-            let wait = is_blank.then_some(Wait { patience, may_begin: is_asked_for });
+            let timeout = limits.handshake_timeout.max(limits.idle_timeout).saturating_add(limits.dial_backoff_max);
+            let wait = is_blank.then_some(Wait { timeout, is_requested: is_asked_for });
             let inbox = Inbox::new();
             let doorkeeper = Doorkeeper::new(storage.known_peers(GroupId::FIRST)?, dormant);
             let disk = DiskId(storage.incarnation());

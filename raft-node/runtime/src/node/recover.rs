@@ -123,7 +123,7 @@ impl<M: StateMachine> StoppedNode<M> {
         let founder = if is_founder { log.disk.identity() } else { 0 };
         let (term, beginning) = match backup {
             Some(_) => (Term(status.current_term.0 + 1), Beginning::RESTORE),
-            None => (raise::term(status.current_term, SystemTime::now()), Beginning::now(false)),
+            None => (raise::term(status.current_term, SystemTime::now()), Beginning::at(SystemTime::now(), false)),
         };
         let write = Core::recover_alone(config, recovered, term, member::recovered(&info, founder, next, beginning))?;
         Ok(StoppedNode {

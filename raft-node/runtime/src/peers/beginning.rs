@@ -17,21 +17,22 @@ impl Beginning {
     /// For a restored node, which may be started much later.
     pub(crate) const RESTORE: Beginning = Beginning { is_restore: true, at: None };
 
-    pub(crate) fn now(is_restore: bool) -> Self {
-        Beginning { is_restore, at: None }.begun()
+    /// For a cluster that begins `now`.
+    pub(crate) fn at(now: SystemTime, is_restore: bool) -> Self {
+        Beginning { is_restore, at: None }.begun(now)
     }
 
-    /// With the present time, unless it has one.
-    pub(crate) fn begun(self) -> Self {
-        Beginning { at: self.at.or(Some(unix_millis())), ..self }
+    /// With the time `now`, unless it has one.
+    pub(crate) fn begun(self, now: SystemTime) -> Self {
+        Beginning { at: self.at.or(Some(unix_millis(now))), ..self }
     }
 
-    /// The time since the cluster began, by this machine's clock.
-    pub(crate) fn age(self) -> Duration {
-        Duration::from_millis(self.at.map_or(0, |at| unix_millis().saturating_sub(at)))
+    /// The time from the beginning of the cluster until `now`.
+    pub(crate) fn age(self, now: SystemTime) -> Duration {
+        Duration::from_millis(self.at.map_or(0, |at| unix_millis(now).saturating_sub(at)))
     }
 }
 
-fn unix_millis() -> u64 {
-    SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_millis() as u64)
+fn unix_millis(time: SystemTime) -> u64 {
+    time.duration_since(UNIX_EPOCH).map_or(0, |since| since.as_millis() as u64)
 }

@@ -1,4 +1,4 @@
-//! Which nodes this one talks to and admits, and whether they admit it.
+//! Which nodes this one talks to and admits.
 
 pub(crate) mod address;
 pub(crate) mod admission;
@@ -7,4 +7,3 @@ pub(crate) mod disks;
 pub(crate) mod member;
 pub(crate) mod origin;
 pub(crate) mod roster;
-pub(crate) mod status;

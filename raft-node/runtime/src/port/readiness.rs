@@ -11,8 +11,8 @@ use crate::base::advice::Advice;
 use crate::base::metrics::SnapshotStats;
 use crate::base::requests::reply::RequestError;
 use crate::handle::Raft;
+use crate::lifecycle::standing::{Refusal, Standing};
 use crate::peers::member;
-use crate::peers::status::{Refusal, Standing};
 
 /// How long a write to the disk may take before it is reported as a problem: a disk that works takes milliseconds.
 const SLOW_WRITE: Duration = Duration::from_millis(500);

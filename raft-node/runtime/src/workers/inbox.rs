@@ -3,9 +3,9 @@
 use std::sync::Arc;
 
 use raft_core::{GroupId, Input, LogIndex, NodeId, SnapshotId, WriteSeq};
-use raft_net::founding::Answer;
+use raft_net::founding::{Answer, Asker, Question};
 use smallvec::SmallVec;
-use tokio::sync::mpsc as queue;
+use tokio::sync::{mpsc as queue, oneshot};
 
 use crate::base::error::Fatal;
 use crate::base::requests::request::Life;
@@ -42,12 +42,18 @@ pub(crate) enum News {
     /// no thread works for it.
     Gone(GroupId),
     Fatal(Fatal),
-    /// The node at `address`, where `peer` should be, has answered an inquiry.
-    Answered {
-        peer: NodeId,
-        address: String,
-        answer: Answer,
-    },
+    Lifecycle(LifecycleNews),
+}
+
+/// A message for the node's lifecycle.
+#[derive(Debug)]
+pub(crate) enum LifecycleNews {
+    /// Another node asks who is here.
+    Asked { asker: Asker, question: Question, reply: oneshot::Sender<Answer> },
+    /// The inquiry at `address`, where `peer` should be, has ended.
+    Answered { peer: NodeId, address: String, answer: Option<Answer> },
+    /// The writer has tried to store the cluster UUID.
+    Stored(std::io::Result<()>),
 }
 
 /// A message for one group.

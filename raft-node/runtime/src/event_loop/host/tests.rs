@@ -128,7 +128,6 @@ fn run_group(host: &mut Host<MemoryTransport>) {
     host.outlets.outbox = Outbox::new(Scribe::Loop(Box::new(|_, _| true)));
     let opened = open_group(host, Leaving::default());
     host.install(opened).expect("the node runs");
-    host.groups.get_mut(&GROUP).expect("installed").participation = Participation::Free;
 }
 
 /// Queues a message from node 2, and runs the loop until it waits.
@@ -156,11 +155,12 @@ async fn a_node_that_is_barred_from_a_group_writes_nothing_when_its_machine_fail
     let has_written = with_host(|host| {
         let (writer, orders) = channel();
         host.outlets.outbox = Outbox::new(Scribe::Thread(writer));
-        assert!(host.reception.refused(NodeId(2), CloseCode::WrongIncarnation, "another disk".into()));
+        let refusal = Refusal { code: CloseCode::WrongIncarnation, reason: "another disk".into() };
+        host.step_lifecycle(host.now(), Event::Refused(NodeId(2), refusal));
         let opened = open_group(host, Leaving::default());
         let life = opened.group.life();
         host.install(opened).expect("the node runs");
-        assert_eq!(host.groups[&GROUP].participation, Participation::Barred);
+        assert!(!host.groups[&GROUP].takes_part());
         // Long after the election timeout.
         let late = host.now() + Duration::from_hours(1);
         let failed = Internal::Failed(Arc::new(Fatal::StateMachine("as asked".into())));
@@ -306,7 +306,6 @@ async fn collected(groups: usize, bytes: usize, polls: usize) -> Vec<usize> {
         for group in (1..).map(GroupId).take(groups) {
             let opened = open_as(group, host, Leaving::default());
             host.install(opened).expect("the node runs");
-            host.groups.get_mut(&group).expect("installed").participation = Participation::Free;
             let messages = vec![message.clone()];
             inbound.try_send(Inbound::Messages { group, data_dir: 0, messages }).expect("there is room");
         }

@@ -14,7 +14,6 @@ fn run(begin: Begin, host: &mut Host<MemoryTransport>) {
     host.outlets.outbox = Outbox::new(Scribe::Loop(Box::new(|_, _| true)));
     let opened = open_to(begin, GROUP, host, Leaving::default());
     host.install(opened).expect("the node runs");
-    host.groups.get_mut(&GROUP).expect("installed").participation = Participation::Free;
 }
 
 /// Whether the node reports a loss, when the leader says that it has acknowledged more than it has.
