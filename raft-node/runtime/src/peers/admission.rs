@@ -3,14 +3,16 @@
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Weak, mpsc};
+use std::task::Poll;
 use std::time::Duration;
 
 use parking_lot::{Mutex, MutexGuard};
 use raft_core::{Envelope, GroupId, Instant, LogIndex, Membership, NodeId};
 use raft_net::{Incarnation, OwnIncarnation, PeerCheck, Unwelcome};
-use raft_storage::{Acquaintance, KnownPeers, StorageError};
+use raft_storage::StorageError;
 use rand::seq::IteratorRandom;
 
+use super::known_disks::KnownDisks;
 use super::member;
 use crate::base::advice::Advice;
 use crate::base::disk_id::DiskId;
@@ -105,7 +107,7 @@ struct DoorkeeperState {
 #[derive(Debug)]
 struct Records {
     /// Only the writer uses it, since its lock is held during a sync.
-    stored: KnownPeers,
+    stored: Arc<dyn KnownDisks>,
     /// Gone once the node stops.
     writer: Weak<mpsc::Sender<Order>>,
     /// Each with the number of the write that records it; 0 if it was on the disk at the start.
@@ -148,9 +150,9 @@ struct LoggedMembers {
 
 impl Doorkeeper {
     /// `known`: the recorded data directories. `dormant`: the members of all groups on the disk.
-    pub(crate) fn new(known: KnownPeers, dormant: BTreeMap<GroupId, Vec<NodeId>>) -> Self {
-        let disks = known.all().into_iter().map(|(id, disk)| (id, (DiskId(disk), 0))).collect();
-        let records = Some(Records { stored: known, writer: Weak::new(), disks, ordered: 0, durable: 0 });
+    pub(crate) fn new(known: impl KnownDisks, dormant: BTreeMap<GroupId, Vec<NodeId>>) -> Self {
+        let disks = known.all().into_iter().map(|(id, disk)| (id, (disk, 0))).collect();
+        let records = Some(Records { stored: Arc::new(known), writer: Weak::new(), disks, ordered: 0, durable: 0 });
         let state = Arc::new(Mutex::new(DoorkeeperState { records, dormant, ..DoorkeeperState::default() }));
         Doorkeeper { state, ..Doorkeeper::default() }
     }
@@ -200,26 +202,35 @@ impl Doorkeeper {
         let own = self.clone();
         PeerCheck(Arc::new(move |peer, incarnation| {
             loop {
-                let mut state = own.lock();
-                let judged = own.judge(&mut state, peer, incarnation);
-                let Some(records) = state.records.as_ref().filter(|records| records.is_pending(peer)) else {
-                    let is_meant = judged?;
-                    state.admit(peer, incarnation);
-                    own.version.fetch_add(1, Ordering::Relaxed);
-                    own.note(&mut state, peer, is_meant);
-                    return Ok(());
-                };
+                if let Poll::Ready(verdict) = own.try_admit(peer, incarnation) {
+                    return verdict;
+                }
                 // The writer answers when it has done all that was ordered before, and never after a failure.
                 let (done, written) = mpsc::channel();
-                records.order(move || {
-                    let _ = done.send(());
-                    Ok(())
-                });
-                drop(state);
+                if let Some(records) = &own.lock().records {
+                    records.order(move || {
+                        let _ = done.send(());
+                        Ok(())
+                    });
+                }
                 // The peer is judged anew afterwards: a membership may have changed meanwhile.
                 written.recv().map_err(|_| Unwelcome::CannotTell("this node is shutting down".to_owned()))?;
             }
         }))
+    }
+
+    /// One attempt of the [`check`](Self::check). It is pending until the writer has made the peer's record durable.
+    pub(crate) fn try_admit(&self, peer: NodeId, incarnation: &Incarnation) -> Poll<Result<(), Unwelcome>> {
+        let mut state = self.lock();
+        let judged = self.judge(&mut state, peer, incarnation);
+        if state.is_pending(peer) {
+            return Poll::Pending;
+        }
+        let is_meant = judged?;
+        state.admit(peer, incarnation);
+        self.version.fetch_add(1, Ordering::Relaxed);
+        self.note(&mut state, peer, is_meant);
+        Poll::Ready(Ok(()))
     }
 
     /// Takes in the newest membership of an open group, or of one that is being opened, and the log index up to which
@@ -431,9 +442,7 @@ impl Doorkeeper {
         records.disks.insert(peer, (disk, write));
         self.version.fetch_add(1, Ordering::Relaxed);
         records.order(move || {
-            if stored.meet(peer, disk.0)? != Acquaintance::Known {
-                return Err(StorageError::engine("write the known peers", "the peer has another record"));
-            }
+            stored.record(peer, disk)?;
             if let Some(records) = &mut own.lock().records {
                 records.durable = write;
                 own.version.fetch_add(1, Ordering::Relaxed);
@@ -484,7 +493,7 @@ impl DoorkeeperState {
         let gone: Vec<NodeId> = gone.map(|(id, _)| id).collect();
         if !gone.is_empty() {
             let stored = records.stored.clone();
-            records.order(move || stored.retain(|id, _| !gone.contains(&id)));
+            records.order(move || stored.forget(&gone));
         }
     }
 
