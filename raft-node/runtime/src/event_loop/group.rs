@@ -61,8 +61,6 @@ pub(crate) struct Group {
     /// Measures the stages of writes, if that is switched on.
     pub(crate) probe: Probe,
     pub(crate) commits: Commits,
-    /// Set by the node's lifecycle.
-    pub(crate) gate: Gate,
     /// The group's handle, to be cloned for callers.
     pub(crate) raft: Raft,
     pub(crate) alarm: Alarm,
@@ -85,7 +83,7 @@ impl Group {
 
     /// Whether the core may get inputs.
     pub(crate) fn takes_part(&self) -> bool {
-        self.gate == Gate::Open
+        self.own.gate.takes_inputs()
     }
 
     /// When the group needs a turn, even if nothing happens.
@@ -434,7 +432,7 @@ impl Group {
 
     /// Carries out the outputs of the core, and measures how far writes have come.
     fn carry_out<T: Transport>(&mut self, now: Instant, node: &mut Outlets<T>) {
-        if self.gate == Gate::Closed {
+        if self.own.gate == Gate::Closed {
             return;
         }
         self.probe.look(self.driver.core(), false);

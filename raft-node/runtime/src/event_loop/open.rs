@@ -273,6 +273,8 @@ pub(crate) fn open<M: StateMachine>(
         applier: tools.pool.admit(life.group, Applier::new(start)),
         snapshots: Manager::new(ledger, log_size, durable.is_some(), shelf.clone()),
         origin: Origin::new(tools.id, life.group, pinned, core.membership().1, home_log.is_some()),
+        // The lifecycle may close it when the group is installed in the loop.
+        gate: Gate::Open,
         written: None,
         removed: None,
         arrived: Vec::new(),
@@ -307,8 +309,6 @@ pub(crate) fn open<M: StateMachine>(
         stopped,
         probe: Probe::new(marker),
         commits: Commits::default(),
-        // The lifecycle may close it when the group is installed in the loop.
-        gate: Gate::Open,
         raft: Raft::new(tools.id, life, tools.address, metrics, links),
         alarm: Alarm::default(),
         charge: Charge::default(),

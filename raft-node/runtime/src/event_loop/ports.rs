@@ -19,6 +19,7 @@ use crate::base::metrics::timings::{Pulse, Timings};
 use crate::base::requests::reply::{Flusher, Outcome, Responder};
 use crate::base::requests::request::{Life, ReadRequest};
 use crate::lifecycle::Lifecycle;
+use crate::lifecycle::event::Gate;
 use crate::peers::origin::Origin;
 use crate::peers::roster::Roster;
 use crate::snapshot::incoming::Incoming;
@@ -64,6 +65,8 @@ pub(crate) struct GroupState {
     pub(crate) applier: Box<dyn Submit>,
     pub(crate) snapshots: Manager,
     pub(crate) origin: Origin,
+    /// Set by the node's lifecycle.
+    pub(crate) gate: Gate,
     /// The last write that was durable as soon as it was handed over, until the core hears of it in the same turn.
     pub(crate) written: Option<WriteSeq>,
     /// Index of the entry that has removed this node from the group, until it is applied. The state machine is then
@@ -110,6 +113,7 @@ impl<T: Transport> Ports for DriverPorts<'_, T> {
     type Reader = ReadRequest;
 
     fn send(&mut self, messages: &mut Vec<Envelope>) {
+        self.own.gate.filter(messages);
         if let Some(timings) = &self.node.timings {
             self.own.pulse.sent(timings, messages);
         }

@@ -171,7 +171,7 @@ impl Lifecycle {
         let Some(binding) = self.binding_of(group) else { return };
         let (index, membership) = core.membership();
         let others = || membership.members().into_iter().filter(|member| *member != core.config().id);
-        let of_members = others().find_map(|member| stated_by(member)?.id());
+        let of_members = others().find_map(|member| stated_by(member)?.id()).filter(|_| !is_new_cluster(index));
         let known = id_to_log(binding.stated(), of_members, member::founding(membership));
         let all_are_connected = others().all(|member| stated_by(member).is_some());
         let Some(id) = known.or(draws_id(index, all_are_connected).then_some(binding.unused_id)) else { return };
@@ -227,8 +227,16 @@ pub(super) fn binds_to(evidence: Evidence) -> Option<FoundingId> {
 /// The UUID that a leader keeps in the membership. `None` if there is none yet.
 ///
 /// A leader of an earlier version may have dropped the UUID from the membership. A member that is bound still has it.
+/// But the first leader of a cluster takes no member's UUID: it would pass its own log off as that cluster's.
 pub(super) fn id_to_log(own: Stated, of_members: Option<FoundingId>, in_log: Option<FoundingId>) -> Option<FoundingId> {
-    own.id().or(of_members).or(in_log)
+    own.id().or(in_log).or(of_members)
+}
+
+/// Whether a log ends before the committed UUID `id`, or has another in its place. One that an earlier version has dropped
+/// is not lacking.
+pub(super) fn lacks_id(core: &Core, id: FoundingId) -> bool {
+    let (index, membership) = core.membership();
+    member::founding(membership).map_or(is_new_cluster(index), |logged| logged != id)
 }
 
 /// Whether a leader draws a UUID, if it [finds none](id_to_log).

@@ -8,8 +8,9 @@ use std::time::Duration;
 
 use raft_core::{GroupId, Instant, LogIndex, NodeId, Raft as Core, Term};
 use raft_net::CloseCode;
-use raft_net::founding::Answer;
+use raft_net::founding::{Answer, FoundingId, Stated};
 
+use super::binding::lacks_id;
 use super::event::{Action, Environment, Gate, Notice};
 use super::standing::Refusal;
 use super::{Lifecycle, State};
@@ -34,6 +35,8 @@ pub(super) struct Contacts {
     pub(super) answers: BTreeMap<NodeId, Answer>,
     /// The last bound node that has asked who is here. Its cluster has a member at this node's address.
     pub(super) sought_by: Option<NodeId>,
+    /// The UUID that each member has stated while this node was unbound, unless it has refused this node since.
+    bound_members: BTreeMap<NodeId, FoundingId>,
     /// When the wait for each initial member began. All groups share it.
     awaited_since: BTreeMap<NodeId, Instant>,
 }
@@ -88,10 +91,12 @@ impl Lifecycle {
         self.standing.refusals.remove(&peer);
         self.check_kept_out(now, node);
         self.advance_all(now);
+        self.check_late(node);
     }
 
     pub(super) fn refused(&mut self, peer: NodeId, refusal: Refusal, node: &impl Environment) {
         self.contacts.accepted_by.remove(&peer);
+        self.contacts.bound_members.remove(&peer);
         self.standing.refusals.insert(peer, refusal.clone());
         self.hasten_round();
         // Other codes bar nothing: a peer that has not opened a group yet says that this node is no member.
@@ -144,6 +149,25 @@ impl Lifecycle {
                 self.actions.push(Action::Log(Notice::KeptOutBy(peer)));
             }
             None => self.open(now, GroupId::FIRST, node),
+        }
+    }
+
+    /// Keeps an unbound initial member from leading while its log lacks a cluster UUID that another member is bound to.
+    ///
+    /// That UUID is committed, so the node can win no election by Raft's rules. It could win with the vote of a lost disk,
+    /// and would then overwrite the cluster's log.
+    pub(super) fn check_late(&mut self, node: &impl Environment) {
+        let (Some(home), Some(core)) = (&self.home, node.core(GroupId::FIRST)) else { return };
+        let mut is_late = false;
+        if home.binding.stated() == Stated::Founder {
+            let stated = others(core).into_iter().filter_map(|peer| Some((peer, node.stated_by(peer)?.id()?)));
+            self.contacts.bound_members.extend(stated);
+            is_late = self.contacts.bound_members.values().any(|id| lacks_id(core, *id));
+        }
+        match (self.state(GroupId::FIRST), is_late) {
+            (State::Active, true) => self.enter(GroupId::FIRST, State::Late),
+            (State::Late, false) => self.enter(GroupId::FIRST, State::Active),
+            _ => {}
         }
     }
 

@@ -3,7 +3,7 @@
 use std::io;
 use std::time::SystemTime;
 
-use raft_core::{GroupId, NodeId, Raft as Core};
+use raft_core::{Envelope, GroupId, Message, NodeId, Raft as Core};
 use raft_net::founding::{Answer, FoundingId, Question, Stated};
 use serde::{Deserialize, Serialize};
 
@@ -27,7 +27,7 @@ pub(crate) enum Event {
     /// The peer has admitted this node.
     Accepted(NodeId),
     Refused(NodeId, Refusal),
-    /// The peer has sent a message in a group whose gate is not open. The message was dropped.
+    /// The peer has sent a message in a group that takes no inputs. The message was dropped.
     Heard {
         group: GroupId,
         peer: NodeId,
@@ -61,7 +61,7 @@ pub(crate) struct Inquiry {
 /// Something that the event loop has to do.
 #[derive(Debug)]
 pub(crate) enum Action {
-    /// A group whose gate opens begins its election timeout anew.
+    /// A group that begins to take inputs begins its election timeout anew.
     SetGate(GroupId, Gate),
     /// Store the record ahead of all later writes of the log, and report [`Event::Stored`].
     Store(Record),
@@ -89,10 +89,28 @@ pub(crate) enum Action {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Gate {
     Open,
+    /// The core votes and follows, but what it sends as a candidate or leader is dropped.
+    Follower,
     /// The core gets no message, no request and no time, so it neither votes nor campaigns.
     NoInput,
     /// Its outputs wait, too. A lone voter campaigns as soon as its core is made.
     Closed,
+}
+
+impl Gate {
+    pub(crate) fn takes_inputs(self) -> bool {
+        matches!(self, Gate::Open | Gate::Follower)
+    }
+
+    /// Drops those of the core's `messages` that must not leave the node.
+    pub(crate) fn filter(self, messages: &mut Vec<Envelope>) {
+        use Message::{AppendEntries, Heartbeat, PreVote, RequestVote, TimeoutNow};
+        if self == Gate::Follower {
+            messages.retain(|message| {
+                !matches!(message.body, PreVote(_) | RequestVote(_) | AppendEntries(_) | Heartbeat(_) | TimeoutNow(_))
+            });
+        }
+    }
 }
 
 /// What the operator should know.

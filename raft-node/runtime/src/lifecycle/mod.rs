@@ -18,7 +18,9 @@
 //! | `Listening` | one has | `Sought` |
 //! | `Asking` | all other initial members have admitted it | `Active` |
 //! | `Asking` | its time is over, and the operator has asked for a cluster, or an active peer has admitted it | `Active` |
-//! | `Asking`, `Active` | a cluster that does not admit it answers at a peer's address | `KeptOut` |
+//! | `Active`, unbound | a member is bound to a UUID that its log lacks | `Late` |
+//! | `Late` | it is bound, or has that UUID in its log | `Active` |
+//! | `Asking`, `Active`, `Late` | a cluster that does not admit it answers at a peer's address | `KeptOut` |
 //! | any, without a term | a peer knows it with another disk | `Barred` |
 //! | `KeptOut` | that peer answers differently, or admits it | as at the start |
 //! | `AwaitingHome` | the node is bound | as at the start |
@@ -37,7 +39,8 @@
 //!    knew its former disk [refuse it](crate::peers::admission), but peers that are empty themselves cannot. So an empty
 //!    initial member takes no part until *all* other initial members have admitted it. If any of them still has the log,
 //!    that one refuses it, and an empty majority never forms. The operator's request for a new cluster waives only the
-//!    answers that do not come.
+//!    answers that do not come. A member that is late for the bootstrap has met no disk, and would count the vote of one
+//!    that was lost. So it does not lead before it has the log of the cluster that has admitted it.
 //! 2. **No entry passes between clusters.** Each bootstrap, restore and recovery draws a new UUID. A leader holds commands
 //!    back until the UUID is committed, and a follower stores it ahead of any later entry. So each log with a command is
 //!    bound, and the transport connects no nodes that are bound differently.
@@ -93,6 +96,8 @@ enum State {
     Barred,
     /// The node is not bound yet, so its peers may belong to any cluster.
     AwaitingHome,
+    /// A member is bound to a cluster UUID that this node's log lacks. It votes and follows, but must not lead.
+    Late,
     /// It takes part.
     Active,
     /// Its cluster was restored, and the cluster of the node `to` continues. It tells its peers so `until` then.
@@ -103,6 +108,7 @@ impl State {
     fn gate(&self) -> Gate {
         match self {
             State::Active => Gate::Open,
+            State::Late => Gate::Follower,
             State::Asking { .. } | State::KeptOut | State::Barred | State::Yielding { .. } => Gate::NoInput,
             State::Listening { .. } | State::Sought | State::AwaitingHome => Gate::Closed,
         }
@@ -225,6 +231,7 @@ impl Lifecycle {
         let Some(home) = self.home.as_mut().filter(|_| group == GroupId::FIRST) else { return };
         home.inquirer.follow(now, core);
         home.binding.follow(core, node, &mut self.actions);
+        self.check_late(node);
         if self.standing.awaits_home && self.is_bound(node) {
             self.standing.awaits_home = false;
             for group in self.groups_in(|state| *state == State::AwaitingHome) {

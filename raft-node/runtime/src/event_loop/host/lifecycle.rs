@@ -72,10 +72,10 @@ impl<T: Transport> Host<T> {
 
     fn set_gate(&mut self, now: Instant, id: GroupId, gate: Gate) {
         let Some(group) = self.groups.get_mut(&id) else { return };
-        group.gate = gate;
-        if gate == Gate::Open {
+        if gate.takes_inputs() && !group.takes_part() {
             group.driver.restart_election_timer(now);
         }
+        group.own.gate = gate;
         activate(&mut self.active, group);
     }
 

@@ -257,7 +257,7 @@ async fn a_snapshot_does_not_pass_for_one_of_the_node_that_was_admitted_since() 
             host.news(
                 host.now(),
                 host.groups[&GROUP].life(),
-                Internal::Snapshot(SnapshotEvent::Received(received, data_dir)),
+                Internal::Snapshot(SnapshotEvent::Received(received, DiskId(data_dir))),
             );
             host.groups[&GROUP].driver.core().leader()
         })
@@ -284,7 +284,7 @@ async fn a_group_that_has_removed_this_node_keeps_peers_out_only_if_it_is_the_ho
         storage.write(&[(GroupId::FIRST, write)]).expect("it is in memory");
         let admits = with_host_on(storage, move |host| {
             let opened = open_as(GroupId::FIRST, host, Leaving { dropped: channel().0, applied: last.index });
-            if is_home { host.install_home(opened) } else { host.install(opened) }.expect("the node runs");
+            if is_home { host.install_home(opened, None) } else { host.install(opened) }.expect("the node runs");
             (host.tools.doorkeeper.check().0)(NodeId(2), &Incarnation::default()).is_ok()
         })
         .await;

@@ -25,9 +25,9 @@ const HOME: GroupId = GroupId::FIRST;
 const CLUSTER: FoundingId = FoundingId(NonZeroU64::MIN);
 const OTHER_CLUSTER: Answer = Answer { has_committed: true, admits: false, was_recovered: false };
 
-/// The groups of node 1, whose peers are not connected.
+/// The groups of node 1, and what its connected peers state.
 #[derive(Default)]
-struct Cores(BTreeMap<GroupId, Core>);
+struct Cores(BTreeMap<GroupId, Core>, BTreeMap<NodeId, Stated>);
 
 impl Environment for Cores {
     fn core(&self, group: GroupId) -> Option<&Core> {
@@ -42,8 +42,8 @@ impl Environment for Cores {
         member::addresses(self.0[&HOME].membership().1, &Addresses::new())
     }
 
-    fn stated_by(&self, _: NodeId) -> Option<Stated> {
-        None
+    fn stated_by(&self, peer: NodeId) -> Option<Stated> {
+        self.1.get(&peer).copied()
     }
 
     fn reports(&self) -> Vec<PeerReport> {
@@ -209,6 +209,17 @@ fn an_empty_initial_member_with_a_term_is_kept_out_until_the_answer_changes() {
     assert_eq!(node.lifecycle.published.kept_out_by, Some(NodeId(3)));
     node.answer(7000, 3, Answer::default());
     assert!(node.is_active_at(7000, HOME));
+}
+
+#[test]
+fn an_initial_member_that_a_bound_one_has_admitted_does_not_lead_even_after_that_one_is_gone() {
+    let mut node = Bench::new(Some(UNREQUESTED));
+    node.open_home(0, empty(&[1, 2, 3]), None);
+    node.cores.1.insert(NodeId(3), Stated::Bound(CLUSTER));
+    node.accept(0, 3);
+    node.cores.1.clear();
+    node.accept(0, 2);
+    assert_eq!(node.state_at(0, HOME), State::Late);
 }
 
 #[test]

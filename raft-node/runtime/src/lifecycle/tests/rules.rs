@@ -48,7 +48,7 @@ fn a_leader_draws_an_id_only_if_nobody_has_one() {
         (Stated::Founder, None, None, None),
         (Stated::Founder, None, Some(A), Some(A)),
         (Stated::Nothing, Some(B), None, Some(B)),
-        (Stated::Founder, Some(B), Some(A), Some(B)),
+        (Stated::Founder, Some(B), Some(A), Some(A)),
         (Stated::Bound(B), None, Some(A), Some(B)),
     ] {
         assert_eq!(id_to_log(own, of_members, in_log), expected, "{own:?}, {of_members:?}, {in_log:?}");
