@@ -14,7 +14,7 @@ use super::Lifecycle;
 use super::event::{Action, Environment, Notice};
 use crate::base::disk_id::DiskId;
 use crate::founding::record::Record;
-use crate::founding::rules::{Log, at_start};
+use crate::founding::start::{Log, at_start};
 use crate::peers::beginning::Beginning;
 use crate::peers::member;
 use crate::peers::roster::Addresses;

@@ -18,10 +18,10 @@ use std::time::SystemTime;
 use bytes::Bytes;
 use raft_core::{
     Entries, EntryKind, GroupId, HardState, Instant, LogId, LogIndex, Membership, Raft as Core, Segment, SnapshotMeta,
-    Status, Term, Write, WriteSeq,
+    Status, Write, WriteSeq,
 };
 use raft_net::founding::FoundingId;
-use raft_node_api::{MemberInfo, StateMachine};
+use raft_node_api::StateMachine;
 use raft_storage::{Identity, Storage, StorageError, StorageReader as _, Store};
 
 use super::renumber::{self, Renumbering, machine_failed};
@@ -29,12 +29,11 @@ use super::settings::NodeSettings;
 use super::shortfall::{self, Files, IfGap, Shortfall};
 use crate::base::disk_id::DiskId;
 use crate::base::error::StartError;
-use crate::base::raise::{self, Raise};
+use crate::base::raise::Raise;
 use crate::base::threads::cancel::CallOff;
 use crate::event_loop::open::{self, Wanted};
 use crate::founding::record::Record;
-use crate::founding::rules::{self, Log};
-use crate::peers::beginning::Beginning;
+use crate::founding::recovery::{NextCluster, Occasion, Remains};
 use crate::peers::member;
 use crate::repair::Repair;
 use crate::snapshot::directory::Directory;
@@ -59,10 +58,7 @@ pub struct StoppedNode<M: StateMachine> {
     shortfall: Option<Shortfall>,
     /// The end of the log, if the state machine has to skip there before it applies anything.
     skips_to: Option<SnapshotMeta>,
-    /// With the present cluster UUID, and the one that `write` has.
-    founding: Record,
-    /// Makes the node the only voter.
-    write: Write,
+    next: NextCluster,
 }
 
 impl<M: StateMachine> StoppedNode<M> {
@@ -109,36 +105,12 @@ impl<M: StateMachine> StoppedNode<M> {
         let shortfall::RecoveryStart { applied, restored, skips_to, shortfall } = files.beginning(if_gap);
         let recovered = log.into_recovered(founders, applied, restored);
         let status = Core::new(config.clone(), recovered.clone(), Instant(0))?.status();
-        let known = status.membership.info(config.id);
-        let configured = || settings.peers.get(&config.id).map(|address| MemberInfo::at(address.clone()).encode());
-        let info = if known.is_empty() { configured().unwrap_or_default() } else { known };
-
-        let is_founder = config.identity == 0;
-        let log = Log::new(config.id, DiskId(storage.incarnation()), is_founder, &status.membership);
-        let stored = Record::read(&data_dir).map_err(|error| StartError::data_dir(&data_dir, error))?;
-        let mut founding = rules::at_start(stored, log);
-        // Other members may be bound to an id that this node does not yet know to be committed.
-        founding.id = founding.id.or(log.id);
-        let next = *founding.next.insert(FoundingId::random());
-        let founder = if is_founder { log.disk.identity() } else { 0 };
-        let (term, beginning) = match backup {
-            Some(_) => (Term(status.current_term.0 + 1), Beginning::RESTORE),
-            None => (raise::term(status.current_term, SystemTime::now()), Beginning::at(SystemTime::now(), false)),
-        };
-        let write = Core::recover_alone(config, recovered, term, member::recovered(&info, founder, next, beginning))?;
-        Ok(StoppedNode {
-            machine,
-            renumbering,
-            owner,
-            data_dir,
-            storage,
-            snapshots,
-            status,
-            shortfall,
-            skips_to,
-            founding,
-            write,
-        })
+        let record = Record::read(&data_dir).map_err(|error| StartError::data_dir(&data_dir, error))?;
+        let address = settings.peers.get(&config.id).map(String::as_str);
+        let remains = Remains { config, recovered, disk: DiskId(storage.incarnation()), record, address };
+        let occasion = if backup.is_some() { Occasion::Restore } else { Occasion::Recovery(SystemTime::now()) };
+        let next = remains.next_cluster(FoundingId::random(), occasion)?;
+        Ok(StoppedNode { machine, renumbering, owner, data_dir, storage, snapshots, status, shortfall, skips_to, next })
     }
 
     /// Repeats a recovery that was interrupted after it had made the node the only voter. Returns the `machine`, which is
@@ -184,7 +156,7 @@ impl<M: StateMachine> StoppedNode<M> {
 
     /// The UUID of the cluster that the node belongs to until it is recovered.
     pub fn cluster_id(&self) -> Option<FoundingId> {
-        self.founding.id
+        self.next.record_before.id
     }
 
     /// The entries that the state machine has not applied.
@@ -204,7 +176,7 @@ impl<M: StateMachine> StoppedNode<M> {
     /// # Errors
     /// As for [`Survivor::recover`](crate::Survivor::recover).
     pub fn recover(mut self, commands: &[Bytes], raise: Raise) -> Result<M, StartError> {
-        self.write.hard_state = self.leapt_term(raise).or(self.write.hard_state);
+        self.next.write.hard_state = self.leapt_term(raise).or(self.next.write.hard_state);
         let end = self.append(commands)?;
         if raise != Raise::Keep {
             let text = "A recovery is under way. The node does not serve until that is finished.";
@@ -218,7 +190,7 @@ impl<M: StateMachine> StoppedNode<M> {
     /// Adds the `commands` to the write. Returns the entry with which the log will end, and the new membership.
     fn append(&mut self, commands: &[Bytes]) -> Result<SnapshotMeta, StorageError> {
         let failed = |why| StorageError::engine("recover", io::Error::other(why));
-        let entries = &mut self.write.entries;
+        let entries = &mut self.next.write.entries;
         let membership = entries.iter().next().and_then(|entry| Membership::decode(entry.payload).ok());
         let (Some(membership), Some(term), Some(index)) = (membership, entries.last_term(), entries.last_index())
         else {
@@ -234,7 +206,7 @@ impl<M: StateMachine> StoppedNode<M> {
     /// The state with the [least term](Raise::least_term) for new entries, if the recovery's own term is lower.
     fn leapt_term(&self, raise: Raise) -> Option<HardState> {
         let current_term = raise.least_term(self.status.current_term);
-        let is_lower = self.write.hard_state.is_some_and(|written| written.current_term < current_term);
+        let is_lower = self.next.write.hard_state.is_some_and(|written| written.current_term < current_term);
         is_lower.then_some(HardState { current_term, voted_for: None })
     }
 
@@ -249,13 +221,10 @@ impl<M: StateMachine> StoppedNode<M> {
             let forgotten = snapshots.forget_after(self.status.applied_index);
             forgotten.map_err(|error| StorageError::engine("forget the snapshots of the lost cluster", error))?;
         }
-        // After a crash, the next start takes the new id if the log has it.
         let unstored = |error| StorageError::engine("store the founding id", error);
-        self.founding.write(&self.data_dir).map_err(unstored)?;
-        self.storage.write(&[(GroupId::FIRST, self.write.clone())])?;
-        let log =
-            Log { disk: self.founding.disk, is_founder: false, id: self.founding.next, names_this_node: true };
-        rules::at_start(self.founding.clone(), log).write(&self.data_dir).map_err(unstored)
+        self.next.record_before.write(&self.data_dir).map_err(unstored)?;
+        self.storage.write(&[(GroupId::FIRST, self.next.write.clone())])?;
+        self.next.record_after.write(&self.data_dir).map_err(unstored)
     }
 
     /// The steps 3 to 5, for a log that ends at `end`.
@@ -283,7 +252,7 @@ impl<M: StateMachine> StoppedNode<M> {
         let log_start = is_raised.then_some(start);
         let hard_state = self.leapt_term(Raise::Keep).filter(|_| !is_raised);
         if log_start.is_some() || hard_state.is_some() {
-            let seq = WriteSeq(self.write.seq.0 + 1);
+            let seq = WriteSeq(self.next.write.seq.0 + 1);
             let write = Write { seq, hard_state, log_start, truncate_from: None, entries: Entries::new() };
             self.storage.write(&[(GroupId::FIRST, write)])?;
         }
@@ -322,7 +291,7 @@ pub(crate) mod tests {
     use super::*;
     use crate::{Raft, Survivor};
     use raft_node_api::sessions::{SessionLimits, Sessions};
-    use raft_node_api::{Replies, RestoreError};
+    use raft_node_api::{MemberInfo, Replies, RestoreError};
 
     /// A state machine with durable state, which has applied the log up to this index.
     pub(crate) struct Applied(pub(crate) u64);
