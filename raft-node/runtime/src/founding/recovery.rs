@@ -57,7 +57,12 @@ impl Remains<'_> {
 
         let (term, beginning) = match occasion {
             Occasion::Restore => (Term(core.current_term().0 + 1), Beginning::RESTORE),
-            Occasion::Recovery(now) => (raise::term(core.current_term(), now), Beginning::at(now, false)),
+            Occasion::Recovery(now) => {
+                // A restored node that is still alone stays a restored one, or it would never meet its original.
+                let former = log.id.and_then(|former| member::beginning(membership, former));
+                let restore = former.filter(|former| former.is_restore && membership.members().len() == 1);
+                (raise::term(core.current_term(), now), restore.unwrap_or(Beginning::at(now, false)))
+            }
         };
         let mut info = membership.info(config.id);
         if let Some(address) = address.filter(|_| info.is_empty()) {
@@ -66,5 +71,37 @@ impl Remains<'_> {
         let founder = if is_initial_member { disk.identity() } else { 0 };
         let write = Core::recover_alone(config, recovered, term, member::recovered(&info, founder, id, beginning))?;
         Ok(NextCluster { record_before, write, record_after })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use raft_core::{Membership, NodeId};
+
+    use super::*;
+
+    #[test]
+    fn the_recovery_of_a_restored_node_stays_a_restore_until_that_has_got_other_members() {
+        let (own, former, next) = (NodeId(1), FoundingId::random(), FoundingId::random());
+        let now = SystemTime::UNIX_EPOCH + Duration::from_secs(100);
+        let recovery = Beginning::at(now, false);
+        let served = Beginning::at(SystemTime::UNIX_EPOCH, true);
+        for (members, before, expected) in [
+            (1, Beginning::RESTORE, Beginning::RESTORE),
+            (1, served, served),
+            (3, served, recovery),
+            (1, Beginning::at(SystemTime::UNIX_EPOCH, false), recovery),
+        ] {
+            let info = member::recovered(&[], 0, former, before);
+            let recovered = Recovered::fresh(Membership::of_voters((1..=members).map(NodeId)).with_info(own, info));
+            let (config, record) = (Config::new(own, 0), Record::default());
+            let remains = Remains { config, recovered, disk: DiskId(2), record, address: None };
+            let steps = remains.next_cluster(next, Occasion::Recovery(now)).unwrap();
+            let membership = Membership::decode(steps.write.entries.iter().next().unwrap().payload).unwrap();
+            assert_eq!(member::beginning(&membership, next), Some(expected), "{members}, {before:?}");
+            assert_eq!((steps.record_after.id, steps.record_after.recovered_from), (Some(next), vec![former]));
+        }
     }
 }

@@ -164,7 +164,7 @@ impl Lifecycle {
             self.contacts.sought_by = Some(from);
         }
         let mut answer = answer(&home.binding.record, core.commit_index() > LogIndex::ZERO, is_member, question);
-        if looks_alike && *self.state(GroupId::FIRST) == State::Active {
+        if looks_alike && !answer.was_recovered && *self.state(GroupId::FIRST) == State::Active {
             match home.judge_claim(core, question, node) {
                 Some(Side::Restored) => answer.was_recovered = true,
                 Some(Side::Original) => self.yield_to(now, from),
