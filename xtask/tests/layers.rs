@@ -41,6 +41,7 @@ fn runtime_imports_point_one_way() {
         "node_handle",
         "server",
         "node",
+        "model",
         "fuzzing",
     ];
     check("raft-node/runtime", &layers);

@@ -41,6 +41,9 @@ pub mod server;
 
 mod node;
 
+#[cfg(test)]
+mod model;
+
 #[cfg(feature = "fuzzing")]
 #[doc(hidden)]
 pub mod fuzzing;

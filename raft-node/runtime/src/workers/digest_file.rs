@@ -174,7 +174,8 @@ mod tests {
     fn a_digest_goes_on_from_its_file_only_if_that_fits_the_log() {
         let dir = tempfile::tempdir().unwrap();
         let found = |disk, applied| open(dir.path(), DiskId(disk), applied).digest.lock().checkpoint();
-        let store = |checkpoint| fs::write(dir.path().join(DIGEST), encode(DiskId(7), checkpoint, &Differing::new())).unwrap();
+        let store =
+            |checkpoint| fs::write(dir.path().join(DIGEST), encode(DiskId(7), checkpoint, &Differing::new())).unwrap();
         let [saved, whole, from_the_log] =
             [(0, 50), (0, 80), (20, 80)].map(|(from, to)| digest(from, to, 0).checkpoint());
         assert_eq!(found(7, 80), from_the_log, "there is no file");

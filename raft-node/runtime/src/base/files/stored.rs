@@ -128,15 +128,19 @@ impl LogState {
             Err(StorageError::Deleted { .. }) => return Ok(LogState::Missing),
             log => log?,
         };
-        let initial_members = storage.founders(GroupId::FIRST)?;
+        Ok(LogState::of(&log, storage.founders(GroupId::FIRST)?.as_deref(), own))
+    }
+
+    /// The state of a `log` beside which these `initial_members` are stored.
+    pub(crate) fn of(log: &RecoveredLog, initial_members: Option<&[NodeId]>, own: NodeId) -> Self {
         if log.last_index > LogIndex::ZERO {
             let newest = log.changes.last().map(|(_, membership)| membership).or(log.membership.as_ref());
-            let members = newest.map(raft_core::Membership::members).or(initial_members);
-            return Ok(LogState::Entries { is_alone: members.is_some_and(|members| members == [own]) });
+            let is_alone = newest.map_or(initial_members == Some(&[own]), |newest| newest.members() == [own]);
+            return LogState::Entries { is_alone };
         }
-        let Some(initial_members) = initial_members else { return Ok(LogState::Missing) };
+        let Some(initial_members) = initial_members else { return LogState::Missing };
         let role = if initial_members.is_empty() { Role::Joiner } else { Role::InitialMember };
-        Ok(if log == RecoveredLog::default() { LogState::Blank(role) } else { LogState::Voted(role) })
+        if *log == RecoveredLog::default() { LogState::Blank(role) } else { LogState::Voted(role) }
     }
 }
 

@@ -170,7 +170,7 @@ fn while_a_record_is_written_the_loop_goes_on_and_nobody_with_that_id_is_admitte
     let disk = bench.hang();
     let connections = [5, 6, 5].map(|data_dir| connects(&doorkeeper, data_dir));
     assert_eq!(doorkeeper.follow(G[2], (LogIndex(1), &of(&[1, 2, 3]))), []);
-    assert!(doorkeeper.counts(G[1], &Envelope { from: NodeId(3), ..vote() }, 9));
+    assert!(doorkeeper.counts(G[1], &Envelope { from: NodeId(3), ..vote() }, DiskId(9)));
     assert_eq!((check.0)(NodeId(3), &own(9)), Ok(()), "a peer that is known need not wait");
     thread::sleep(Duration::from_millis(50));
     assert!(!connections.iter().any(JoinHandle::is_finished) && doorkeeper.met(NodeId(2)).is_none());
