@@ -176,6 +176,15 @@ impl Operator {
             }
         }
         self.back_up(leader);
+        // An initial member that has never run has met no disk. So it cannot notice that one is lost.
+        if let Some(late) = (0..self.initial.len()).find(|host| self.units[*host].starts_at.is_none())
+            && self.world.rng.random()
+        {
+            self.units[leader].has_join_flag = true;
+            self.wipe(leader);
+            self.start(leader);
+            self.start(late);
+        }
     }
 
     /// Does one thing to one host, and waits for a while.
@@ -209,7 +218,7 @@ impl Operator {
             Operation::Revoke => self.world.revoke(host),
             Operation::Renew => self.world.hosts.iter_mut().for_each(|host| host.is_revoked = false),
             Operation::Wipe => self.wipe(host),
-            Operation::WipeMajority => all.filter(|other| *other != host).for_each(|other| self.wipe(other)),
+            Operation::WipeMajority => self.wipe_all_but(host),
             Operation::RequestCluster => {
                 if host < self.initial.len() && self.world.hosts[host].disk.log.last_index == LogIndex::ZERO {
                     self.world.hosts[host].disk.markers.new_cluster = true;
@@ -273,6 +282,15 @@ impl Operator {
     fn wipe(&mut self, host: usize) {
         self.crash(host);
         self.world.hosts[host].disk = self.world.empty_disk();
+    }
+
+    /// Often the last node with data is away while the others return.
+    fn wipe_all_but(&mut self, host: usize) {
+        (0..self.drill).filter(|other| *other != host).for_each(|other| self.wipe(other));
+        if self.world.rng.random() {
+            self.stop(host);
+            self.wait(RESTART_DELAY * 5);
+        }
     }
 
     fn request(&self, host: usize) -> Request {

@@ -58,6 +58,7 @@ pub(super) struct Link {
     pub(super) host: usize,
     /// Tells the connection from earlier ones, whose packets are lost.
     pub(super) serial: u64,
+    pub(super) since: Instant,
     pub(super) disk: DiskId,
     pub(super) stated: Stated,
     pub(super) report: Option<PeerReport>,

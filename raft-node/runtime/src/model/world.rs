@@ -29,6 +29,8 @@ pub(super) const ELECTION_TIMEOUT: Duration = Duration::from_secs(1);
 /// The address of the host for drills, which no member has.
 pub(super) const DRILL: &str = "drill:1";
 const DIAL_INTERVAL: Duration = Duration::from_millis(900);
+/// The time in which entries that a leader has sent are committed, unless something fails.
+const COMMITS_WITHIN: Duration = Duration::from_millis(300);
 const INQUIRY_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A machine with one address.
@@ -307,13 +309,20 @@ impl World {
     /// The node at `host` is the first to be bound to a cluster that was bootstrapped.
     fn check_bootstrap(&self, host: usize) {
         let own = &self.hosts[host].disk;
-        if self.checks.requested_at.is_some_and(|at| at >= own.created_at) {
-            return;
-        }
+        let was_requested = self.checks.requested_at.is_some_and(|at| at >= own.created_at);
         let initial_members = own.initial_members.as_deref().unwrap_or_default();
         for other in self.hosts.iter().filter(|other| initial_members.contains(&other.id) && other.address != DRILL) {
-            let has_had_data = other.disk.has_data_since.is_some_and(|since| since < own.created_at);
-            assert!(!has_had_data, "an empty majority has bootstrapped a cluster, although {} has data", other.address);
+            let has_had_data =
+                other.disk.has_data_since.is_some_and(|since| since < own.created_at || own.created_at == Instant(0));
+            let link = self.process(host).links.get(&other.id);
+            let has_answered = link.is_some_and(|link| self.now.since(link.since) > COMMITS_WITHIN);
+            // Known gap: a request for a cluster does without the initial members that are silent.
+            let is_overridden = has_had_data && (has_answered || !was_requested);
+            assert!(
+                !is_overridden,
+                "an empty majority has bootstrapped a cluster, although {} has data",
+                other.address
+            );
         }
     }
 
@@ -459,7 +468,7 @@ impl World {
         }
         for (own, other) in ends {
             let (peer, stated) = (self.hosts[other].id, self.process(other).stated);
-            let link = Link { host: other, serial, disk: self.hosts[other].disk.id, stated, report: None };
+            let link = Link { host: other, serial, since: now, disk: self.hosts[other].disk.id, stated, report: None };
             self.with(own, |process, _| {
                 process.links.insert(peer, link);
                 process.input(now, Input::LinkReset(peer));
