@@ -39,6 +39,8 @@ pub(super) struct Binding {
     is_unsaved: bool,
     is_initial_member: bool,
     unused_id: FoundingId,
+    /// Whether the log has reached the UUID that the node is bound to. That is committed, so it stays in the log.
+    has_id_in_log: bool,
     /// How the cluster began, once the node is bound.
     pub(super) beginning: Option<Beginning>,
     /// The index of the membership that `beginning` and the record's addresses are from.
@@ -62,6 +64,7 @@ impl Binding {
             is_unsaved: false,
             is_initial_member,
             unused_id,
+            has_id_in_log: false,
             beginning: None,
             followed: None,
             committed: Default::default(),
@@ -89,6 +92,7 @@ impl Binding {
             actions.push(Action::Store(self.record.clone()));
             actions.push(Action::State(self.stated()));
         }
+        self.has_id_in_log = self.has_id_in_log || self.record.id.is_some_and(|id| !lacks_id(core, id));
         let (index, membership) = core.membership();
         if self.followed.replace(index) == Some(index) {
             return;
@@ -115,6 +119,11 @@ impl Binding {
             has_caught_up: has_caught_up(core),
             ..self.committed.1
         }
+    }
+
+    /// Whether this is an initial member that has taken its UUID from a leader, and has yet to get the entry with it.
+    pub(super) fn is_ahead_of_log(&self) -> bool {
+        self.is_initial_member && self.record.id.is_some() && !self.has_id_in_log
     }
 
     /// Whether the cluster has admitted the member `peer` at this address.

@@ -152,20 +152,23 @@ impl Lifecycle {
         }
     }
 
-    /// Keeps an unbound initial member from leading while its log lacks a cluster UUID that another member is bound to.
+    /// Keeps an initial member from leading while its log lacks a cluster UUID that it or another member is bound to.
     ///
     /// That UUID is committed, so the node can win no election by Raft's rules. It could win with the vote of a lost disk,
     /// and would then overwrite the cluster's log.
     pub(super) fn check_late(&mut self, node: &impl Environment) {
         let (Some(home), Some(core)) = (&self.home, node.core(GroupId::FIRST)) else { return };
-        let mut is_late = false;
+        let mut is_late = home.binding.is_ahead_of_log();
         if home.binding.stated() == Stated::Founder {
             let stated = others(core).into_iter().filter_map(|peer| Some((peer, node.stated_by(peer)?.id()?)));
             self.contacts.bound_members.extend(stated);
             is_late = self.contacts.bound_members.values().any(|id| lacks_id(core, *id));
         }
         match (self.state(GroupId::FIRST), is_late) {
-            (State::Active, true) => self.enter(GroupId::FIRST, State::Late),
+            (State::Active, true) => {
+                self.enter(GroupId::FIRST, State::Late);
+                self.actions.push(Action::Log(Notice::Late));
+            }
             (State::Late, false) => self.enter(GroupId::FIRST, State::Active),
             _ => {}
         }

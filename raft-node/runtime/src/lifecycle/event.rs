@@ -125,6 +125,8 @@ pub(crate) enum Notice {
     KeptOutBy(NodeId),
     /// The peer knows this node with another disk.
     BarredBy(GroupId, NodeId),
+    /// The node does not campaign before it has the entry with its cluster's UUID.
+    Late,
     /// The first of a series of failures to store the record.
     CannotStore(io::Error),
 }

@@ -6,32 +6,35 @@
 //!
 //! # States
 //!
-//! Each open group is in one [`State`], and the state of the home group is that of the node. A group with an entry, and a
-//! group that waits to be added, begin as `Active`. Only an initial member with an empty log has to wait:
+//! Each open group is in one [`State`], and the state of the home group is that of the node. At its start a group takes
+//! the first row that applies. "Empty" means that this node is an initial member of the group, and has no entry of it.
+//! "Patient" means that the node has no entry in any group, and the operator has not asked for a new cluster.
 //!
 //! | from | when | to |
 //! |---|---|---|
-//! | start | it is the only initial member | `Listening` |
-//! | start | there are other initial members | `Asking` |
-//! | start | it is not the home group, and the node is not bound | `AwaitingHome` |
+//! | start | it is not the home group, and the node is not bound yet | `AwaitingHome` |
+//! | any | it is empty, has no term and is not alone, and a peer knows the node with another disk | `Barred` |
+//! | start | it is empty and alone, and the node is patient and can be called | `Listening` |
+//! | start | it is empty and not alone, and the node had no entry at its start | `Asking` |
+//! | start | otherwise | `Active` |
 //! | `Listening` | no node of a cluster has looked for a member here in time | `Active` |
 //! | `Listening` | one has | `Sought` |
 //! | `Asking` | all other initial members have admitted it | `Active` |
-//! | `Asking` | its time is over, and the operator has asked for a cluster, or an active peer has admitted it | `Active` |
-//! | `Active`, unbound | a member is bound to a UUID that its log lacks | `Late` |
-//! | `Late` | it is bound, or has that UUID in its log | `Active` |
-//! | `Asking`, `Active`, `Late` | a cluster that does not admit it answers at a peer's address | `KeptOut` |
-//! | any, without a term | a peer knows it with another disk | `Barred` |
+//! | `Asking` | its time is over, and the node is not patient, or a peer that takes part has admitted it | `Active` |
+//! | `Active` | it is an initial member, and it or another member is bound to a UUID that its log lacks | `Late` |
+//! | `Late` | its log has that UUID | `Active` |
+//! | `Asking`, `Active`, `Late` | it is empty, and a cluster that does not admit it answers at a peer's address | `KeptOut` |
 //! | `KeptOut` | that peer answers differently, or admits it | as at the start |
-//! | `AwaitingHome` | the node is bound | as at the start |
-//! | `Active`, restored | it finds that the original cluster was serving first | `Yielding` |
+//! | `AwaitingHome` | the node is bound, and its home group has an entry | as at the start |
+//! | `Active` | its cluster was restored, and the original was serving first | `Yielding` |
 //!
 //! `Sought` and `Barred` last until the next start. The node stops at the end of `Yielding`, and in any state if it finds a
 //! member's address taken by a node that was recovered from its cluster.
 //!
 //! Apart from its state, a node is *bound* to a cluster UUID ([`FoundingId`](raft_net::founding::FoundingId)), or not yet.
 //! The binding is stored, so it outlasts restarts and repairs. Only a node with a home group, the built-in storage and the
-//! built-in transport is ever bound.
+//! built-in transport is ever bound. On other nodes a group is only ever `Asking`, `Barred` or `Active`, so the first
+//! invariant holds there except for late members, and the others do not apply.
 //!
 //! # Invariants, and why they hold
 //!
@@ -45,7 +48,7 @@
 //!    back until the UUID is committed, and a follower stores it ahead of any later entry. So each log with a command is
 //!    bound, and the transport connects no nodes that are bound differently.
 //! 3. **A binding never changes while the node runs.** A node takes only a UUID that is committed, or that its leader is
-//!    bound to. No later leader can replace such a UUID.
+//!    bound to, and so is committed too. No later leader can replace such a UUID.
 //! 4. **Of two clusters that claim one member's address, one stops.** The former members ask who is at that address, and
 //!    the node there decides for both sides. A recovered node has the newest data that the operator could find, so it
 //!    continues. A restored node has older data, so it continues only if it was serving first.
@@ -96,7 +99,7 @@ enum State {
     Barred,
     /// The node is not bound yet, so its peers may belong to any cluster.
     AwaitingHome,
-    /// A member is bound to a cluster UUID that this node's log lacks. It votes and follows, but must not lead.
+    /// It or another member is bound to a cluster UUID that its log lacks. It votes and follows, but must not lead.
     Late,
     /// It takes part.
     Active,
@@ -134,8 +137,10 @@ pub(crate) struct Lifecycle {
     contacts: Contacts,
     /// `None` if the node had an entry at its start, or if the user provides storage and transport.
     wait: Option<Wait>,
-    /// Whether a group has had a durable entry since the start.
+    /// Whether a group has had an entry since the start.
     has_data: bool,
+    /// Whether such an entry is durable, so that the operator's request for a new cluster has done its work.
+    has_durable_data: bool,
     /// `None` for a node that is never bound, and after the end of the home group.
     home: Option<Home>,
     /// Goes to the handles at the end of a step, if it differs from `published`.
@@ -162,6 +167,7 @@ impl Lifecycle {
             contacts: Contacts::default(),
             wait,
             has_data: false,
+            has_durable_data: false,
             home: None,
             standing: Standing::default(),
             published: Standing::default(),
@@ -177,7 +183,7 @@ impl Lifecycle {
 
     /// Whether the turns of this group are to be [reported](Event::Turn).
     pub(crate) fn watches(&self, group: GroupId) -> bool {
-        !self.has_data || group == GroupId::FIRST && self.home.is_some()
+        !self.has_durable_data || group == GroupId::FIRST && self.home.is_some()
     }
 
     /// Takes in an event. The actions are to be carried out in their order.
@@ -224,8 +230,9 @@ impl Lifecycle {
 
     fn turn(&mut self, now: Instant, group: GroupId, node: &impl Environment) {
         let Some(core) = node.core(group) else { return };
-        if !self.has_data && core.durable_index() > LogIndex::ZERO {
-            self.has_data = true;
+        self.has_data |= core.last_index() > LogIndex::ZERO;
+        if !self.has_durable_data && core.durable_index() > LogIndex::ZERO {
+            self.has_durable_data = true;
             self.actions.push(Action::DeleteBootstrapRequest);
         }
         let Some(home) = self.home.as_mut().filter(|_| group == GroupId::FIRST) else { return };

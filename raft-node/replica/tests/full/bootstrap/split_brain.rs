@@ -128,6 +128,28 @@ async fn a_founder_that_is_late_needs_only_the_running_cluster() {
 }
 
 #[tokio::test]
+async fn an_initial_member_that_is_late_is_not_elected_with_the_vote_of_a_lost_disk() {
+    let site = Site::new();
+    ask_for_cluster(&site, 1);
+    let (one, two) = (start(&site, 1, ALL).await, start(&site, 2, ALL).await);
+    one.submit("old".into()).await.unwrap();
+    assert_eq!(notes(&one).await, ["old"]);
+    stop([two, one]).await;
+    wipe(&site, &[2]);
+    // Node 1 has the only copy, and leaves the election to the others.
+    let reluctant = builder(&site, 1, ALL).tune(|config| config.election_timeout = Duration::from_hours(1));
+    let one = reluctant.start().await.unwrap();
+    let (two, three) = (start(&site, 2, &[]).await, start(&site, 3, ALL).await);
+    let mut leader = three.raft().leader();
+    let elected = tokio::time::timeout(Duration::from_secs(3), leader.wait_for(Option::is_some)).await.is_ok();
+    assert!(!elected);
+    stop([one]).await;
+    let one = start(&site, 1, ALL).await;
+    assert_eq!(notes(&three).await, ["old"]);
+    stop([one, two, three]).await;
+}
+
+#[tokio::test]
 async fn a_lone_founder_that_has_lost_its_disk_begins_no_cluster_beside_its_former_members() {
     let site = Site::new();
     let (one, two) = (start(&site, 1, &[1]).await, start(&site, 2, &[]).await);

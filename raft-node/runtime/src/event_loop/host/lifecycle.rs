@@ -131,6 +131,9 @@ impl<T: Transport> Host<T> {
                 it begins no cluster"),
             Notice::BarredBy(group, peer) => tracing::error!(group = %group.name(), %peer,
                 "nothing is on the disk, and others know this node with another data directory: it takes no part"),
+            Notice::Late => {
+                tracing::info!("the cluster is bootstrapped already: this node campaigns once it has the log")
+            }
             Notice::CannotStore(error) => {
                 let dir = self.tools.data_dir.clone().unwrap_or_default();
                 tracing::warn!(dir = %dir.display(), %error, "cannot store the founding id; the node keeps trying");

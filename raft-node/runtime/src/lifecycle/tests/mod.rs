@@ -6,7 +6,10 @@ use std::io;
 use std::num::NonZeroU64;
 use std::time::{Duration, SystemTime};
 
-use raft_core::{Config, HardState, LogId, Membership, Raft as Core, Recovered, Term};
+use raft_core::{
+    AppendEntries, Config, EntryKind, Envelope, HardState, Input, LogId, Membership, Message, Raft as Core, Recovered,
+    Segment, Term,
+};
 use raft_net::CloseCode;
 use raft_net::founding::{Answer, FoundingId, Question, Stated};
 
@@ -16,6 +19,7 @@ use super::*;
 use crate::base::disk_id::DiskId;
 use crate::base::error::Fatal;
 use crate::founding::record::Record;
+use crate::peers::beginning::Beginning;
 use crate::peers::member;
 use crate::peers::roster::Addresses;
 
@@ -67,6 +71,19 @@ fn with_term(recovered: Recovered) -> Recovered {
 
 fn with_entry(recovered: Recovered) -> Recovered {
     Recovered { runs: vec![LogId::new(Term(1), LogIndex(1))], last_index: LogIndex(1), ..with_term(recovered) }
+}
+
+/// A log with two entries, of which the second has the UUID.
+fn of_cluster(members: &[u64]) -> Recovered {
+    let recovered = with_entry(empty(members));
+    let info = member::recovered(
+        &recovered.membership.info(NodeId(1)),
+        0,
+        CLUSTER,
+        Beginning::at(SystemTime::UNIX_EPOCH, false),
+    );
+    let changes = vec![(LogIndex(2), recovered.membership.clone().with_info(NodeId(1), info))];
+    Recovered { last_index: LogIndex(2), changes, ..recovered }
 }
 
 /// A lifecycle with its environment. All times are milliseconds.
@@ -223,6 +240,18 @@ fn an_initial_member_that_a_bound_one_has_admitted_does_not_lead_even_after_that
 }
 
 #[test]
+fn a_bound_initial_member_does_not_lead_before_its_log_has_the_uuid() {
+    let mut node = Bench::new(Some(REQUESTED));
+    node.open_home(0, with_term(empty(&[1, 2, 3])), Some(CLUSTER));
+    node.step(5000, Event::Time);
+    node.step(5000, Event::Turn(HOME));
+    assert_eq!(node.state_at(5000, HOME), State::Late);
+    node.add(HOME, of_cluster(&[1, 2, 3]));
+    node.step(5000, Event::Turn(HOME));
+    assert!(node.is_active_at(5000, HOME));
+}
+
+#[test]
 fn a_node_that_remembers_something_or_cannot_be_called_or_joins_does_not_wait() {
     let mut node = Bench::new(Some(UNREQUESTED));
     for recovered in [empty(&[1]), Recovered::fresh(Membership::default())] {
@@ -256,12 +285,15 @@ fn a_node_that_is_known_with_another_disk_is_barred_until_its_next_start() {
 }
 
 #[test]
-fn other_groups_wait_until_the_home_group_has_a_uuid_and_an_entry() {
-    let mut node = Bench::new(None);
-    node.open_home(0, empty(&[1, 2]), Some(CLUSTER));
+fn other_groups_wait_until_the_home_group_has_a_uuid_and_an_entry_even_one_that_is_not_durable() {
+    let mut node = Bench::new(Some(UNREQUESTED));
+    node.open_home(0, Recovered::fresh(Membership::default()), Some(CLUSTER));
     let group = node.open(0, empty(&[1]));
     assert_eq!(node.state_at(0, group), State::AwaitingHome);
-    node.add(HOME, with_entry(empty(&[1, 2])));
+    let entries = Segment::pack(LogIndex(1), Term(1), EntryKind::Command, &[b"x"]).unwrap().into();
+    let append = AppendEntries { epoch: 0, seq: 1, prev_log: LogId::ZERO, leader_commit: LogIndex::ZERO, entries };
+    let message = Envelope { from: NodeId(2), to: NodeId(1), term: Term(1), body: Message::AppendEntries(append) };
+    node.cores.0.get_mut(&HOME).unwrap().step(Instant(0), Input::Message(message));
     node.step(0, Event::Turn(HOME));
     assert!(node.is_active_at(0, group) && !node.lifecycle.published.awaits_home);
 }
@@ -269,7 +301,7 @@ fn other_groups_wait_until_the_home_group_has_a_uuid_and_an_entry() {
 #[test]
 fn a_record_that_cannot_be_stored_is_tried_again_in_each_round_and_logged_once() {
     let mut node = Bench::new(None);
-    node.open_home(0, with_entry(empty(&[1, 2])), Some(CLUSTER));
+    node.open_home(0, of_cluster(&[1, 2]), Some(CLUSTER));
     for (at, has_failed, is_logged) in [(1000, true, true), (2000, true, false), (3000, false, false)] {
         let result = if has_failed { Err(io::ErrorKind::StorageFull.into()) } else { Ok(()) };
         assert_eq!(!node.step(at, Event::Stored(result)).is_empty(), is_logged);
@@ -280,7 +312,7 @@ fn a_record_that_cannot_be_stored_is_tried_again_in_each_round_and_logged_once()
 #[test]
 fn nothing_is_due_after_the_end_of_the_home_group() {
     let mut node = Bench::new(None);
-    node.open_home(0, with_entry(empty(&[1, 2])), Some(CLUSTER));
+    node.open_home(0, of_cluster(&[1, 2]), Some(CLUSTER));
     node.cores.0.clear();
     node.step(0, Event::Closed(HOME));
     assert_eq!(node.lifecycle.deadline(), Instant::NEVER);
@@ -289,7 +321,7 @@ fn nothing_is_due_after_the_end_of_the_home_group() {
 #[test]
 fn the_time_to_hear_from_a_leader_begins_when_the_home_group_is_open() {
     let mut node = Bench::new(None);
-    node.open_home(60_000, with_entry(empty(&[1, 2, 3])), Some(CLUSTER));
+    node.open_home(60_000, of_cluster(&[1, 2, 3]), Some(CLUSTER));
     let recovered = Answer { was_recovered: true, ..OTHER_CLUSTER };
     assert!(node.answer(64_999, 3, recovered).is_empty());
     let actions = node.answer(65_000, 3, recovered);
