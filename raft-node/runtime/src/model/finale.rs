@@ -46,7 +46,7 @@ fn problem(operator: &Operator, id: FoundingId, serves: impl Fn(FoundingId) -> b
     if serves(id) {
         let (host, _) = others.find(|(host, other)| {
             let its = &world.checks.clusters[&other.0.get()];
-            // Known gap: any other two clusters both serve.
+            // Known gap: only a recovery of this very cluster stops it, or a later restore.
             let is_rival = host.disk.record.recovered_from.contains(&id)
                 || its.origin == Origin::Restore && its.began_at > cluster.began_at;
             is_rival && membership.is_voter(host.id) && serves(*other)
@@ -66,7 +66,9 @@ fn has_sound_majority(operator: &Operator, id: FoundingId) -> bool {
     let sound = || {
         let hosts = world.hosts.iter().enumerate();
         hosts
-            .filter(|(at, host)| host.disk.record.id == Some(id) && !operator.awaits_recovery(*at))
+            .filter(|(at, host)| {
+                host.disk.record.id == Some(id) && !host.disk.markers.diverged && !operator.awaits_recovery(*at)
+            })
             .map(|(_, host)| host)
     };
     let has_majority = |membership: &Membership| {

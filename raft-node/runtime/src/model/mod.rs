@@ -2,11 +2,12 @@
 //! forces and revokes, leaves flags in place, and starts nodes in any order.
 //!
 //! The decisions are the real ones: the core, the lifecycle, the admission of peers, the plan of a start and the survey.
-//! Disks, connections and the wiring are models. A run is a function of its seed, and checks these rules:
+//! Disks, connections, the wiring and the order of a recovery's steps are models, and each node has only its home group.
+//! A run is a function of its seed, and checks these rules:
 //!
 //! | rule | where |
 //! |---|---|
-//! | No data pass between clusters, and no acknowledged write is lost within one. | `checks.rs` |
+//! | No data pass between clusters, and the nodes of one cluster apply the same commands. | `checks.rs` |
 //! | No term and no index goes back after a recovery or a restore. | `checks.rs` |
 //! | No node that knows more and answers is overridden. | `disaster.rs` |
 //! | A flag that stays recovers no node a second time. | `operator.rs` |

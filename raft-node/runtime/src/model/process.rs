@@ -193,7 +193,6 @@ impl Process {
                         self.core.restart_election_timer(now);
                     }
                     self.gate = gate;
-                    self.effects.extend((gate == Gate::Follower).then_some(Effect::Reached(Situation::Late)));
                 }
                 Action::Store(record) => self.order(Job::Record(record)),
                 Action::DeleteBootstrapRequest => self.order(Job::DeleteBootstrapRequest),
@@ -208,6 +207,7 @@ impl Process {
                 Action::Log(Notice::BarredBy(..)) => self.effects.push(Effect::Reached(Situation::Barred)),
                 Action::Log(Notice::KeptOutBy(_)) => self.effects.push(Effect::Reached(Situation::KeptOut)),
                 Action::Log(Notice::SoughtBy(_)) => self.effects.push(Effect::Reached(Situation::Sought)),
+                Action::Log(Notice::Late) => self.effects.push(Effect::Reached(Situation::Late)),
                 Action::Publish(_) | Action::Log(_) => {}
             }
         }

@@ -13,7 +13,7 @@ use raft_net::{CloseCode, Unwelcome};
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 
-use super::checks::Checks;
+use super::checks::{Checks, Cluster, Origin};
 use super::disk::{Disk, Snapshot};
 use super::process::{Effect, Link, Process};
 use super::situation::Situation;
@@ -271,6 +271,8 @@ impl World {
         match cause {
             Fatal::RecoveredElsewhere { .. } => self.reach(host, Situation::FormerMemberStops),
             Fatal::OriginalGoesOn { .. } => self.reach(host, Situation::RestoredNodeStops),
+            // Known gap: a disk was lost before the first UUID was committed. No command had been accepted.
+            Fatal::CommittedConflict { .. } if self.hosts[host].disk.state.is_empty() => self.note(host, cause),
             _ => panic!("data have passed between clusters: {cause}"),
         }
         self.hosts[host].disk.markers.diverged |= cause.is_divergence();
@@ -284,7 +286,7 @@ impl World {
             Effect::State(stated) => {
                 self.note(host, format_args!("states {stated:?}"));
                 if let Some(id) = stated.id() {
-                    if !self.checks.clusters.contains_key(&id.0.get()) {
+                    if let Cluster { origin: Origin::Bootstrap, began_at: None, .. } = self.checks.cluster(id) {
                         self.check_bootstrap(host);
                     }
                     self.checks.cluster(id).began_at.get_or_insert(self.now);

@@ -30,11 +30,7 @@ async fn a_recovery_and_a_restore_beside_a_leader_are_refused_in_sync_and_async_
     stop([three]).await;
 
     let survivor = || builder(&site, 3, ALL).survivor().unwrap();
-    let recoveries = [
-        without_runtime(|| survivor().recover()),
-        survivor().recover(),
-        survivor().recover_async().await,
-    ];
+    let recoveries = [without_runtime(|| survivor().recover()), survivor().recover(), survivor().recover_async().await];
     assert_eq!(recoveries.map(|outcome| conflict(outcome).0), [ConflictKind::Leads; 3]);
     let three = start(&site, 3, ALL).await;
     three.submit("new".into()).await.unwrap();
