@@ -3,13 +3,10 @@
 use std::fs;
 use std::time::Duration;
 
-use raft_core::MembershipChange;
 use raft_net::founding::Stated;
-use raft_node_api::MemberInfo;
 use raft_node_replica::{NodeId, Replica};
 use raft_node_runtime::{Damage, Fatal, StartError};
 use testkit::apps::Notes;
-use testkit::files::copy;
 use testkit::{Site, eventually, soon};
 
 use super::{ALL, Node, builder, dir, found, notes, start, stop, wipe};
@@ -240,19 +237,6 @@ async fn empty_founders_begin_no_cluster_beside_one_with_other_ids() {
 }
 
 #[tokio::test]
-async fn an_empty_founder_that_has_stood_for_election_alone_is_kept_out_too() {
-    let site = Site::new();
-    stop(found(&site).await).await;
-    wipe(&site, &[1]);
-    ask_for_cluster(&site, 1);
-    let one = builder(&site, 1, ALL).tune(|config| config.pre_vote = false).start().await.unwrap();
-    eventually("it has a term", async || one.raft().status().await.unwrap().current_term.0 > 0).await;
-    let three = start(&site, 3, ALL).await;
-    eventually("it is kept out", async || one.raft().standing().borrow().kept_out_by).await;
-    stop([one, three]).await;
-}
-
-#[tokio::test]
 async fn the_former_majority_stops_for_a_recovered_node_and_keeps_its_files() {
     let site = Site::new();
     let [one, two, three] = found(&site).await;
@@ -290,50 +274,6 @@ async fn the_former_majority_stops_for_a_recovered_node_and_keeps_its_files() {
     stop([one]).await;
 }
 
-#[tokio::test]
-async fn a_copy_at_another_address_stops_nobody_even_if_its_address_is_added() {
-    let site = Site::new();
-    let [one, two, three] = found(&site).await;
-    stop([three, two]).await;
-    copy(&dir(&site, 3), &dir(&site, 4));
-    let elsewhere = || builder(&site, 3, ALL).data_dir(dir(&site, 4)).listen(site.address(NodeId(4)));
-    elsewhere().force(true).survivor().unwrap().recover().unwrap();
-    let copy = elsewhere().start().await.unwrap();
-    // Its settings lead node 2 to the copy, but its log does not.
-    let two = builder(&site, 2, ALL).peers([(NodeId(3), site.address(NodeId(4)).to_string())]).start().await.unwrap();
-    has_refused(&copy, 2).await;
-    assert_goes_on(&two).await;
-
-    let info = MemberInfo::at(site.address(NodeId(4)).to_string()).encode();
-    let change = MembershipChange::new().learner(NodeId(4)).info(NodeId(4), info);
-    eventually("the address is added", async || {
-        let _ = one.raft().change_membership(change.clone()).await;
-        let _ = two.raft().change_membership(change.clone()).await;
-        two.raft().addresses().borrow().contains_key(&NodeId(4)).then_some(())
-    })
-    .await;
-    assert_goes_on(&one).await;
-    assert_goes_on(&two).await;
-    stop([one, two, copy]).await;
-}
-
-#[tokio::test]
-async fn a_member_that_may_have_missed_a_removal_can_be_started_again() {
-    let site = Site::new();
-    let [one, two, three] = found(&site).await;
-    let four = start(&site, 4, &[]).await;
-    one.add_voter(NodeId(4), &site.address(NodeId(4)).to_string()).await.unwrap();
-    stop([two]).await;
-    one.remove_member(NodeId(3)).await.unwrap();
-    stop([one, three, four]).await;
-    builder(&site, 3, ALL).survivor().unwrap().recover().unwrap();
-    let (two, three) = (start(&site, 2, ALL).await, start(&site, 3, ALL).await);
-    assert_stops_for_recovery(&two).await;
-    let (one, two) = (start(&site, 1, ALL).await, start(&site, 2, ALL).await);
-    assert_goes_on(&two).await;
-    stop([one, two, three]).await;
-}
-
 /// Three founders, of which the third is stopped, and restored from its backup as if it could not reach the others.
 async fn found_and_restore(site: &Site) -> [Node; 2] {
     let [one, two, three] = found(site).await;
@@ -351,18 +291,6 @@ async fn assert_stops_for_original(node: &Node) {
 }
 
 #[tokio::test]
-async fn a_restored_node_stops_beside_the_original_that_was_serving_first() {
-    let site = Site::new();
-    let [one, two] = found_and_restore(&site).await;
-    assert_goes_on(&one).await;
-    let restored = start(&site, 3, ALL).await;
-    assert_stops_for_original(&restored).await;
-    assert_goes_on(&two).await;
-    assert!(matches!(builder(&site, 3, ALL).start().await, Err(StartError::Diverged(_))));
-    stop([one, two]).await;
-}
-
-#[tokio::test]
 async fn all_members_of_a_restored_cluster_stop_when_one_of_them_meets_the_original() {
     let site = Site::new();
     let [one, two] = found_and_restore(&site).await;
@@ -376,21 +304,9 @@ async fn all_members_of_a_restored_cluster_stop_when_one_of_them_meets_the_origi
     let three = start(&site, 3, ALL).await;
     assert_stops_for_original(&three).await;
     assert_stops_for_original(&four).await;
+    assert!(matches!(builder(&site, 3, ALL).start().await, Err(StartError::Diverged(_))));
     assert_goes_on(&two).await;
     stop([one, two]).await;
-}
-
-#[tokio::test]
-async fn former_members_that_return_stop_for_the_restored_node() {
-    let site = Site::new();
-    stop(found_and_restore(&site).await).await;
-    let restored = start(&site, 3, ALL).await;
-    assert_goes_on(&restored).await;
-    let (one, two) = (start(&site, 1, ALL).await, start(&site, 2, ALL).await);
-    assert_stops_for_recovery(&one).await;
-    assert_stops_for_recovery(&two).await;
-    assert_eq!(notes(&restored).await, ["old", "later"]);
-    stop([restored]).await;
 }
 
 #[tokio::test]

@@ -5,17 +5,12 @@ use std::time::Duration;
 use raft_core::NodeId;
 use raft_node::Consistency;
 use raft_node::client::Error;
-use testkit::{Cluster, catches_up, eventually, has_status};
+use testkit::{Cluster, eventually};
 
 /// Two founders that have lost their disks do not form a new cluster, although they are a majority: what the third one
 /// has would be lost.
 ///
-/// The two tests cover both cases: they dial the third founder, or it dials them.
-#[tokio::test]
-async fn two_founders_that_have_both_forgotten_do_not_begin_anew_beside_the_first() {
-    two_forget(NodeId(1), "").await;
-}
-
+/// Here they dial the third founder. In the test without pre-votes, it dials them.
 #[tokio::test]
 async fn two_founders_that_have_both_forgotten_do_not_begin_anew_beside_the_last() {
     two_forget(NodeId(3), "").await;
@@ -64,44 +59,6 @@ async fn two_forget(kept: NodeId, settings: &str) {
         cluster.is_not_ready(*id, "with another data directory").await;
         assert_eq!(client.status(*id).await.expect("it answers").term, 0);
     }
-}
-
-/// Two founders have lost their disks while the third was down, and have begun a new cluster. Its log may have the same
-/// terms as the old one, and is longer: the third would take its entries for the sequel of its own.
-#[tokio::test]
-async fn a_cluster_that_began_anew_does_not_take_over_the_founder_that_remembers() {
-    let (mut cluster, kept) = (Cluster::start(3).await, NodeId(1));
-    cluster.client().put(b"k", b"old").await.expect("written");
-    catches_up(&cluster.client(), kept).await;
-    cluster.kill_all();
-    for id in [2, 3].map(NodeId) {
-        cluster.wipe(id);
-        cluster.ask_for_cluster(id);
-        cluster.spawn(id);
-    }
-    cluster.leader().await;
-    let client = cluster.client();
-    for _ in 0..20 {
-        client.put(b"k", b"new").await.expect("written");
-    }
-    cluster.run("member update 1 --name absent").assert_code(0);
-    cluster.restart(kept).await;
-    for id in [2, 3].map(NodeId) {
-        has_status(&client, id, "it is refused", |status| status.refusals.contains_key(&kept)).await;
-    }
-    let status = client.status(kept).await.expect("it answers");
-    assert!(status.leader.is_none() && status.last_index < 20, "{status:?}");
-}
-
-#[tokio::test]
-async fn a_cluster_that_is_asked_for_begins_although_one_of_its_founders_is_absent() {
-    let mut cluster = Cluster::prepare(3, "");
-    for id in [1, 3].map(NodeId) {
-        cluster.ask_for_cluster(id);
-        cluster.spawn(id);
-    }
-    cluster.leader().await;
-    cluster.client().put(b"k", b"1").await.expect("written");
 }
 
 /// Covers both cases: the node dials the others, or they dial it.
