@@ -47,7 +47,7 @@ const OPERATIONS: usize = 16;
 
 /// All hosts have the right time. The run begins in 2027.
 fn wall_clock(now: Instant) -> SystemTime {
-    SystemTime::UNIX_EPOCH + Duration::from_secs(1_800_000_000) + now.since(Instant(0))
+    SystemTime::UNIX_EPOCH + Duration::from_hours(500_000) + now.since(Instant(0))
 }
 
 /// Returns what the run has reached, or its story if it has broken a rule. The panic has named the rule.

@@ -263,7 +263,7 @@ impl Process {
             match self.doorkeeper.try_admit(peer, its) {
                 Poll::Ready(verdict) => return verdict,
                 Poll::Pending => self.sync(now, disk),
-            };
+            }
         }
     }
 

@@ -452,7 +452,7 @@ impl World {
             let peer = self.hosts[own].id;
             match verdict {
                 Err(Unwelcome::Another(_) | Unwelcome::CannotTell(_)) => {
-                    self.refuse(own, other, CloseCode::WrongIncarnation)
+                    self.refuse(own, other, CloseCode::WrongIncarnation);
                 }
                 // One end may hear that it is admitted before it closes the connection itself.
                 Ok(()) if is_connected || self.rng.random() => {

@@ -132,7 +132,7 @@ impl<T: Transport> Host<T> {
             Notice::BarredBy(group, peer) => tracing::error!(group = %group.name(), %peer,
                 "nothing is on the disk, and others know this node with another data directory: it takes no part"),
             Notice::Late => {
-                tracing::info!("the cluster is bootstrapped already: this node campaigns once it has the log")
+                tracing::info!("the cluster is bootstrapped already: this node campaigns once it has the log");
             }
             Notice::CannotStore(error) => {
                 let dir = self.tools.data_dir.clone().unwrap_or_default();

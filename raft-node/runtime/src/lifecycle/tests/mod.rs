@@ -31,23 +31,26 @@ const OTHER_CLUSTER: Answer = Answer { has_committed: true, admits: false, was_r
 
 /// The groups of node 1, and what its connected peers state.
 #[derive(Default)]
-struct Cores(BTreeMap<GroupId, Core>, BTreeMap<NodeId, Stated>);
+struct Surroundings {
+    groups: BTreeMap<GroupId, Core>,
+    stated: BTreeMap<NodeId, Stated>,
+}
 
-impl Environment for Cores {
+impl Environment for Surroundings {
     fn core(&self, group: GroupId) -> Option<&Core> {
-        self.0.get(&group)
+        self.groups.get(&group)
     }
 
     fn open_groups(&self) -> Vec<GroupId> {
-        self.0.keys().copied().collect()
+        self.groups.keys().copied().collect()
     }
 
     fn addresses(&self) -> Addresses {
-        member::addresses(self.0[&HOME].membership().1, &Addresses::new())
+        member::addresses(self.groups[&HOME].membership().1, &Addresses::new())
     }
 
     fn stated_by(&self, peer: NodeId) -> Option<Stated> {
-        self.1.get(&peer).copied()
+        self.stated.get(&peer).copied()
     }
 
     fn reports(&self) -> Vec<PeerReport> {
@@ -89,25 +92,25 @@ fn of_cluster(members: &[u64]) -> Recovered {
 /// A lifecycle with its environment. All times are milliseconds.
 struct Bench {
     lifecycle: Lifecycle,
-    cores: Cores,
+    around: Surroundings,
 }
 
 impl Bench {
     fn new(wait: Option<Wait>) -> Self {
-        Bench { lifecycle: Lifecycle::new(wait), cores: Cores::default() }
+        Bench { lifecycle: Lifecycle::new(wait), around: Surroundings::default() }
     }
 
     fn step(&mut self, at: u64, event: Event) -> Vec<Action> {
-        self.lifecycle.step(Instant::from_millis(at), event, &self.cores)
+        self.lifecycle.step(Instant::from_millis(at), event, &self.around)
     }
 
     fn add(&mut self, group: GroupId, recovered: Recovered) {
-        self.cores.0.insert(group, Core::new(Config::new(NodeId(1), 0), recovered, Instant(0)).unwrap());
+        self.around.groups.insert(group, Core::new(Config::new(NodeId(1), 0), recovered, Instant(0)).unwrap());
     }
 
     /// Opens a further group.
     fn open(&mut self, at: u64, recovered: Recovered) -> GroupId {
-        let group = GroupId(self.cores.0.len() as u64 + 1);
+        let group = GroupId(self.around.groups.len() as u64 + 1);
         self.add(group, recovered);
         self.step(at, Event::Opened(group));
         group
@@ -232,9 +235,9 @@ fn an_empty_initial_member_with_a_term_is_kept_out_until_the_answer_changes() {
 fn an_initial_member_that_a_bound_one_has_admitted_does_not_lead_even_after_that_one_is_gone() {
     let mut node = Bench::new(Some(UNREQUESTED));
     node.open_home(0, empty(&[1, 2, 3]), None);
-    node.cores.1.insert(NodeId(3), Stated::Bound(CLUSTER));
+    node.around.stated.insert(NodeId(3), Stated::Bound(CLUSTER));
     node.accept(0, 3);
-    node.cores.1.clear();
+    node.around.stated.clear();
     node.accept(0, 2);
     assert_eq!(node.state_at(0, HOME), State::Late);
 }
@@ -293,7 +296,7 @@ fn other_groups_wait_until_the_home_group_has_a_uuid_and_an_entry_even_one_that_
     let entries = Segment::pack(LogIndex(1), Term(1), EntryKind::Command, &[b"x"]).unwrap().into();
     let append = AppendEntries { epoch: 0, seq: 1, prev_log: LogId::ZERO, leader_commit: LogIndex::ZERO, entries };
     let message = Envelope { from: NodeId(2), to: NodeId(1), term: Term(1), body: Message::AppendEntries(append) };
-    node.cores.0.get_mut(&HOME).unwrap().step(Instant(0), Input::Message(message));
+    node.around.groups.get_mut(&HOME).unwrap().step(Instant(0), Input::Message(message));
     node.step(0, Event::Turn(HOME));
     assert!(node.is_active_at(0, group) && !node.lifecycle.published.awaits_home);
 }
@@ -313,7 +316,7 @@ fn a_record_that_cannot_be_stored_is_tried_again_in_each_round_and_logged_once()
 fn nothing_is_due_after_the_end_of_the_home_group() {
     let mut node = Bench::new(None);
     node.open_home(0, of_cluster(&[1, 2]), Some(CLUSTER));
-    node.cores.0.clear();
+    node.around.groups.clear();
     node.step(0, Event::Closed(HOME));
     assert_eq!(node.lifecycle.deadline(), Instant::NEVER);
 }
