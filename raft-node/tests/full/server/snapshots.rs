@@ -113,7 +113,8 @@ async fn leave_behind(cluster: &mut Cluster, client: &Client) -> (NodeId, NodeId
     let last = client.status(leader).await.expect("it leads").last_index;
     fill(cluster, 160).await;
     eventually("the log is compacted", async || metric(client, leader, "log.start").await > last).await;
-    (leader, away)
+    // A busy machine may have caused an election meanwhile.
+    (cluster.leader().await, away)
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
