@@ -20,8 +20,7 @@ pub mod startup;
 #[doc(hidden)]
 pub mod founding;
 
-#[doc(hidden)]
-pub mod lifecycle;
+mod lifecycle;
 
 mod handle;
 
@@ -96,6 +95,8 @@ pub use base::logging::{audit, request_log};
 pub use base::raise::Raise;
 #[doc(hidden)]
 pub use base::requests::view::View;
+#[doc(hidden)]
+pub use lifecycle::exit;
 #[doc(hidden)]
 pub use node::backup::serving as backups;
 #[doc(hidden)]

@@ -15,7 +15,7 @@ use raft_node::config::flags::is_same_address;
 use raft_node_client::Dialler;
 use raft_node_cluster::monitoring::Application as _;
 use raft_node_runtime::cluster::status;
-use raft_node_runtime::lifecycle::exit;
+use raft_node_runtime::exit;
 use raft_node_runtime::repair::Repair;
 use raft_node_runtime::startup::Marker;
 use tokio::sync::watch;
