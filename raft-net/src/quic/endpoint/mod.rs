@@ -77,7 +77,7 @@ pub(crate) struct Shared {
     stranger_places: Arc<Places>,
     pub(crate) links: Mutex<BTreeMap<NodeId, Arc<Link>>>,
     handshakes: AtomicUsize,
-    /// Handshakes in progress, by source: a peer's address, or the [`network`] of anybody else.
+    /// Handshakes in progress, by source: a peer's address, or the network of anybody else.
     sources: Mutex<HashMap<IpAddr, usize>>,
     /// Limit how often failed handshakes and refused clients are logged.
     failures: LogLimit,
