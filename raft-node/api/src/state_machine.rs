@@ -63,6 +63,19 @@ pub trait StateMachine: Send + 'static {
         false
     }
 
+    /// Applies entries like [`apply`](Self::apply) and returns `true`. The loop's thread calls this in place of `apply`,
+    /// right after [`is_prompt`](Self::is_prompt) has accepted the entries.
+    ///
+    /// Override this if only an attempt tells, as with a lock that others may hold. Return `false`, with the state and
+    /// `replies` unchanged, and an applier thread calls `apply` with the same entries. [`Once`](crate::sessions::Once)
+    /// always calls `apply`.
+    ///
+    /// # Errors
+    /// The machine can go on no longer; its group stops.
+    fn apply_promptly(&mut self, entries: &Entries, replies: &mut Replies) -> Result<bool, Self::Error> {
+        self.apply(entries, replies).map(|()| true)
+    }
+
     /// Answers a query like [`query`](Self::query) and returns `true`, if that is [prompt](Self::is_prompt).
     ///
     /// Otherwise returns `false`, without an answer. Override this if the machine can only tell by trying.

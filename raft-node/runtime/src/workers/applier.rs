@@ -213,12 +213,10 @@ impl<S: StateMachine> Applier<S> {
         spent: &mut Spent,
         wakeups: &mut Wakeups,
     ) -> Result<Option<Job>, Failed> {
+        let is_small = is_small(&job, self.max_inline_entries, MAX_INLINE_BYTES);
         match job {
-            Job::Apply { ref entries, .. }
-                if is_small(&job, self.max_inline_entries, MAX_INLINE_BYTES)
-                    && self.machine.is_prompt(Work::Apply(entries)) =>
-            {
-                self.work_among(job, wakeups)
+            Job::Apply { entries, waiting } if is_small && self.machine.is_prompt(Work::Apply(&entries)) => {
+                self.apply(entries, waiting, wakeups, S::apply_promptly).map_err(|error| self.fail(error.into()))
             }
             Job::Query(mut reads) => {
                 let machine = (&mut self.machine, &mut self.answer);
@@ -232,13 +230,12 @@ impl<S: StateMachine> Applier<S> {
     /// Does a job. Commands wait behind queries, which can take long: those that are left after [a while](answer_for_a_while) are returned.
     pub(crate) fn work(&mut self, job: Job) -> Result<Option<Job>, Failed> {
         let mut wakeups = Wakeups::among(requests_in(&job));
-        self.work_among(job, &mut wakeups)
-    }
-
-    fn work_among(&mut self, job: Job, wakeups: &mut Wakeups) -> Result<Option<Job>, Failed> {
         let done = match job {
             Job::Apply { entries, waiting } => {
-                self.apply(&entries, waiting, wakeups).map(|()| None).map_err(MachineFailure::from)
+                let apply = |machine: &mut S, entries: &Entries, replies: &mut Replies| {
+                    machine.apply(entries, replies).map(|()| true)
+                };
+                self.apply(entries, waiting, &mut wakeups, apply).map_err(MachineFailure::from)
             }
             Job::Query(reads) => {
                 let machine = (&mut self.machine, &mut self.answer);
@@ -421,27 +418,31 @@ impl<S: StateMachine> Applier<S> {
         Ok(())
     }
 
+    /// Gives the entries to the machine with `apply`, and answers their proposers. Returns the job if `apply` declines it.
     fn apply(
         &mut self,
-        entries: &Entries,
+        entries: Entries,
         waiting: VecDeque<Waiting<Responder>>,
         wakeups: &mut Wakeups,
-    ) -> Result<(), S::Error> {
-        let (Some(last), Some(term)) = (entries.last_index(), entries.last_term()) else { return Ok(()) };
+        apply: impl FnOnce(&mut S, &Entries, &mut Replies) -> Result<bool, S::Error>,
+    ) -> Result<Option<Job>, S::Error> {
+        let (Some(last), Some(term)) = (entries.last_index(), entries.last_term()) else { return Ok(None) };
         let is_catching_up = self.progress.is_catching_up.load(Ordering::Relaxed);
         if std::mem::replace(&mut self.is_catching_up, is_catching_up) != is_catching_up {
             self.machine.set_catching_up(is_catching_up);
         }
         self.replies.reset(!waiting.is_empty());
-        self.machine.apply(entries, &mut self.replies)?;
+        if !apply(&mut self.machine, &entries, &mut self.replies)? {
+            return Ok(Some(Job::Apply { entries, waiting }));
+        }
         if let Some((timings, mark)) = &self.marker {
             mark.applied(timings, last);
         }
-        self.answer_waiting(entries, waiting, wakeups);
+        self.answer_waiting(&entries, waiting, wakeups);
         self.progress.latency.answered(last);
         self.applied = LogId::new(term, last);
         if let Some(file) = &self.digest {
-            file.digest.lock().add(entries);
+            file.digest.lock().add(&entries);
         }
         // Decoding does not fail: the core has decoded each of them before.
         for change in entries.segments().iter().flat_map(|segment| segment.of_kind(EntryKind::Membership)) {
@@ -454,7 +455,7 @@ impl<S: StateMachine> Applier<S> {
             self.quiet_bytes = 0;
             self.inbox.send(Internal::Core(Input::Applied(last)));
         }
-        Ok(())
+        Ok(None)
     }
 
     fn answer_waiting(&mut self, entries: &Entries, waiting: VecDeque<Waiting<Responder>>, wakeups: &mut Wakeups) {
