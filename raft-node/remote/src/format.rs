@@ -12,11 +12,14 @@ use std::io::Read;
 
 use raft_core::LogIndex;
 use raft_net::harmless;
-use serde::Serialize;
+use rmp_serde::decode::{Deserializer, Error, ReadSlice};
 use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
 
 /// 0xf5 is never part of UTF-8, so no text is taken for a command.
 pub const COMMAND: [u8; 4] = *b"\xf5ac1";
+
+const LEFT_OVER: &str = "bytes are left over";
 
 fn text(error: impl Display) -> String {
     harmless(&error.to_string())
@@ -33,22 +36,41 @@ pub fn encode<T: Serialize, const N: usize>(head: [u8; N], value: &T) -> Result<
     Ok(bytes)
 }
 
-/// Decodes all of `data`. An unknown field is an error: the nodes that know it would come to another state.
+/// Decodes all of `bytes`. An unknown field is an error: the nodes that know it would come to another state.
 ///
 /// # Errors
 /// The tag is missing, or the rest is no `T`.
-pub fn decode<T: DeserializeOwned>(tag: [u8; 4], mut data: impl Read) -> Result<T, String> {
+pub fn decode<T: DeserializeOwned>(tag: [u8; 4], mut bytes: &[u8]) -> Result<T, String> {
+    read_tag(tag, &mut bytes)?;
+    let mut decoder = Deserializer::from_read_ref(bytes);
+    let value = read_value(&mut decoder)?;
+    // The decoder does not tell its position. At the end of the bytes, it finds no marker of a further value.
+    match bool::deserialize(&mut decoder) {
+        Err(Error::InvalidMarkerRead(_)) => Ok(value),
+        _ => Err(LEFT_OVER.to_owned()),
+    }
+}
+
+/// Like [`decode`], for data that is not in memory. It copies each text and byte string once more.
+///
+/// # Errors
+/// As for `decode`, or `data` cannot be read.
+pub fn decode_from<T: DeserializeOwned>(tag: [u8; 4], mut data: impl Read) -> Result<T, String> {
+    read_tag(tag, &mut data)?;
+    let value = read_value(&mut Deserializer::new(&mut data))?;
+    if data.read(&mut [0]).map_err(text)? == 0 { Ok(value) } else { Err(LEFT_OVER.to_owned()) }
+}
+
+fn read_tag(tag: [u8; 4], data: &mut impl Read) -> Result<(), String> {
     let mut found = [0; 4];
     data.read_exact(&mut found).map_err(text)?;
-    if found != tag {
-        return Err("it was not written by a `Replica`".to_owned());
-    }
-    let (mut decoder, mut unknown) = (rmp_serde::Deserializer::new(&mut data), None);
-    let value = serde_ignored::deserialize(&mut decoder, |path| unknown = Some(text(path))).map_err(text)?;
-    if let Some(path) = unknown {
-        return Err(format!("unknown field `{path}`"));
-    }
-    if data.read(&mut [0]).map_err(text)? == 0 { Ok(value) } else { Err("bytes are left over".to_owned()) }
+    if found == tag { Ok(()) } else { Err("it was not written by a `Replica`".to_owned()) }
+}
+
+fn read_value<'de, T: DeserializeOwned>(decoder: &mut Deserializer<impl ReadSlice<'de>>) -> Result<T, String> {
+    let mut unknown = None;
+    let value = serde_ignored::deserialize(decoder, |path| unknown = Some(text(path))).map_err(text)?;
+    unknown.map_or(Ok(value), |path| Err(format!("unknown field `{path}`")))
 }
 
 /// The reply to the command at `index`.
@@ -74,8 +96,6 @@ pub fn decode_reply<T: DeserializeOwned>(bytes: &[u8]) -> Result<(LogIndex, T), 
 
 #[cfg(test)]
 mod tests {
-    use serde::Deserialize;
-
     use super::*;
 
     #[derive(Debug, PartialEq, Serialize, Deserialize)]
@@ -107,6 +127,20 @@ mod tests {
         assert_eq!(as_old(New::Add { note: None, n: 7 }), Ok(Old::Add { n: 7 }));
         assert_eq!(as_old(New::Add { note: Some(1), n: 7 }), Err("unknown field `note`".to_owned()));
         assert!(as_old(New::Clear).unwrap_err().contains("unknown variant `Clear`"));
+    }
+
+    #[test]
+    fn a_slice_and_a_stream_get_the_same_verdict() {
+        let values = [None, Some(New::Clear), Some(New::Add { note: Some(1), n: 7 })];
+        for whole in values.map(|value| encode(COMMAND, &value).unwrap()) {
+            let shorter = (0..=whole.len()).map(|end| whole[..end].to_vec());
+            let longer = (0..=u8::MAX).map(|byte| [&whole[..], &[byte]].concat());
+            for bytes in shorter.chain(longer) {
+                let value = decode::<Option<New>>(COMMAND, &bytes).ok();
+                assert_eq!(value.is_some(), bytes == whole, "{bytes:?}");
+                assert_eq!(value, decode_from(COMMAND, &bytes[..]).ok(), "{bytes:?}");
+            }
+        }
     }
 
     #[test]

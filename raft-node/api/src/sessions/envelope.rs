@@ -114,10 +114,16 @@ impl Sessions<Vec<u8>> {
                 Err(refused) => SessionAnswer::Refused(refused),
                 Ok(None) => {
                     let reply = apply(command)?;
-                    let answer = SessionAnswer::Reply(&reply).encode();
-                    replies.push(&answer);
-                    let is_short = reply.len() <= self.limits.reply_bytes;
-                    let kept = if is_short { answer } else { SessionAnswer::Refused(Refused::ReplyTooLong).encode() };
+                    let answer = SessionAnswer::Reply(&reply);
+                    let kept = if reply.len() <= self.limits.reply_bytes {
+                        let answer = answer.encode();
+                        replies.push(&answer);
+                        answer
+                    } else {
+                        // Only the node at which the proposer waits copies a long reply.
+                        replies.push_with(|buffer| buffer.extend_from_slice(&answer.encode()));
+                        SessionAnswer::Refused(Refused::ReplyTooLong).encode()
+                    };
                     self.record(ticket, kept);
                     return Ok(());
                 }

@@ -168,7 +168,7 @@ pub trait App: Serialize + DeserializeOwned + Send + Sync + 'static {
     /// # Errors
     /// The snapshot cannot be read or decoded. The node stops, or does not start.
     fn restore(data: &mut dyn Read) -> io::Result<Self> {
-        format::decode(format::STATE, BufReader::new(data))
+        format::decode_from(format::STATE, BufReader::new(data))
             .map_err(|why| io::Error::new(io::ErrorKind::InvalidData, why))
     }
 }

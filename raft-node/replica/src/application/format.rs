@@ -15,7 +15,7 @@
 use std::io::{self, Read, Write};
 
 use bytes::Bytes;
-pub(crate) use raft_node_remote::format::{COMMAND, decode, decode_reply, encode, encode_reply};
+pub(crate) use raft_node_remote::format::{COMMAND, decode, decode_from, decode_reply, encode, encode_reply};
 use serde::Serialize;
 
 use super::disk::{BackgroundChecksum, SnapshotWriter};
