@@ -15,6 +15,7 @@ use raft_node_cluster::monitoring::Monitoring;
 use raft_node_remote::sessions::Pool;
 use raft_node_runtime::cluster::route::{Attempts, Repeat, Router};
 use raft_node_runtime::{Backup, BackupError, Fatal, Node, Raft, SnapshotError};
+use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tokio::time::timeout_at;
 
@@ -46,6 +47,8 @@ pub(super) struct Member {
     pub(super) shared: Arc<Shared>,
     pub(super) sessions: Pool,
     pub(super) versions: Gate,
+    /// The runtime that has started the replica.
+    runtime: Handle,
     /// The node, if this replica is its home group, with which it ends. `None` in the copy of a shard.
     pub(crate) home_of: Option<OwnNode>,
 }
@@ -71,8 +74,16 @@ impl OwnNode {
 }
 
 impl Member {
+    /// Must be called within the application's runtime.
     pub(crate) fn new(router: Arc<Router>, shared: Arc<Shared>, home_of: Option<OwnNode>) -> Self {
-        Member { router, shared, sessions: Pool::default(), versions: Gate::default(), home_of }
+        Member {
+            router,
+            shared,
+            sessions: Pool::default(),
+            versions: Gate::default(),
+            runtime: Handle::current(),
+            home_of,
+        }
     }
 }
 
@@ -219,9 +230,12 @@ impl<A: Replicated> Replica<A> {
     /// The role, the leader, the members, the applied index and the restores, as they change. A slow receiver skips to
     /// the newest value. The channel closes when the node stops.
     ///
+    /// The receiver begins with the present value. Later values come at most once in 10 ms, so to wait for one command, use
+    /// [`wait_applied`](Self::wait_applied).
+    ///
     /// While you borrow the value, the node goes on, but no receiver gets a newer one. So copy what you need.
     pub fn events(&self) -> watch::Receiver<View> {
-        self.member.shared.events.subscribe()
+        self.member.shared.events.subscribe(&self.member.runtime)
     }
 
     /// Asks all members for their [version](crate::App::VERSION) of the application, and returns the lowest. A member that
