@@ -80,7 +80,8 @@ impl<A: Replicated> ReplicaBuilder<A> {
     /// nodes the same rules, since a client chooses its node.
     ///
     /// The closure and the [`Queries`] run on the Tokio runtime that starts the node, and must be short. A command is
-    /// decided again each time that it is sent. After a panic the call is refused, and the node goes on.
+    /// decided again each time that it is sent. After a panic the call is refused, and the node goes on. For a
+    /// [quick](crate::App::is_quick) command, the closure may run on the node's event loop, and must not block.
     pub fn serve_clients(
         mut self,
         allows: impl Fn(&str, Call<'_, A::Command, <A::State as Queries>::Query>) -> bool + Send + Sync + 'static,

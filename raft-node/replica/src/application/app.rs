@@ -99,6 +99,20 @@ pub trait App: Serialize + DeserializeOwned + Send + Sync + 'static {
     /// state. A panic stops the node.
     fn apply(&mut self, command: Self::Command) -> Self::Reply;
 
+    /// Whether `command` is quick: [`apply`](Self::apply) takes microseconds for it, never blocks, and has a short reply. By
+    /// default no command is. Neither the state nor a reply depends on this, so nodes may disagree.
+    ///
+    /// The node's event loop applies a quick command itself if no reader has the state locked, which saves switches of
+    /// threads. The loop stands still meanwhile, so a wrong `true` delays heartbeats and all shards of the node, and can cost
+    /// the leadership. With the [time](#time), the promise covers the calls around `apply`, as long as no deadline is due.
+    ///
+    /// Once one command was quick, the loop also decodes short commands, to ask about them. For those that are quick it calls
+    /// [`needs`](Self::needs) and the closure of [`serve_clients`](crate::ReplicaBuilder::serve_clients), which must not block.
+    fn is_quick(command: &Self::Command) -> bool {
+        let _ = command;
+        false
+    }
+
     /// Whether this application uses the [agreed time](#time).
     ///
     /// The time is switched on as soon as all members, learners too, run a program that sets this. From then on, no other

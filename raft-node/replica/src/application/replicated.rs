@@ -56,6 +56,11 @@ pub trait Application: Sized + Send + Sync + 'static {
         replaced: impl FnOnce(),
     ) -> Result<(), AppError>;
 
+    /// See [`App::is_quick`]. No command of a [`DiskApp`] is quick, since the loop does no I/O.
+    fn is_quick(_: &Self::Command) -> bool {
+        false
+    }
+
     fn begin(&mut self) -> Result<(), AppError> {
         Ok(())
     }
@@ -88,6 +93,10 @@ impl<A: App> Application for A {
 
     fn needs_time(command: &Self::Command) -> bool {
         <A as App>::needs_time(command)
+    }
+
+    fn is_quick(command: &Self::Command) -> bool {
+        <A as App>::is_quick(command)
     }
 
     fn advance_time(&mut self, now: Duration) -> Result<(), AppError> {

@@ -16,7 +16,7 @@ use crate::application::replicated::Replicated;
 use crate::error::ReplicaError;
 use crate::handle::Replica;
 use crate::peers::route::AsMember;
-use crate::port::clients::{Checked, WAIT_FOR};
+use crate::port::clients::{Decoded, WAIT_FOR};
 use crate::port::rights::Queried;
 
 /// Most groups whose leaders and sessions a node remembers. A cluster has no more shards.
@@ -39,7 +39,7 @@ impl<A: Replicated> Groups<A> {
     /// As for [`Replica::submit`].
     pub async fn submit(&self, copy: &Replica<A>, command: Vec<u8>) -> Result<Bytes, ReplicaError> {
         let attempts = copy.member.router.begin(Repeat::Recognised);
-        let checked = Checked::of::<A>(&command, |_| Ok(()))?;
+        let checked = Decoded::<A>::of(&command)?.check(|_| Ok(()))?;
         drop(command);
         copy.wait_until_applicable(checked.version, checked.needs_time, &attempts).await?;
         copy.member.sessions.submit(AsMember(attempts, &copy.member.shared.clock), &checked.command).await

@@ -2,7 +2,9 @@
 
 pub(crate) mod backup;
 pub(crate) mod opener;
+mod quick;
 
+use std::collections::VecDeque;
 use std::io::{self, Read, Write};
 use std::sync::Arc;
 use std::time::Duration;
@@ -24,9 +26,10 @@ use crate::application::records::{self, Keys, Progress, Unusable};
 use crate::application::replicated::{Application, State};
 use crate::application::{owners, stamp};
 use crate::state::long_work::Work;
+use crate::state::quick::Thread;
 use crate::state::shared::Shared;
 
-pub(crate) struct Machine<A> {
+pub(crate) struct Machine<A: Application> {
     state: State<A>,
     sessions: Sessions<Vec<u8>>,
     progress: Progress,
@@ -37,6 +40,20 @@ pub(crate) struct Machine<A> {
     marker: Option<Arc<Marker>>,
     /// The changes of the present batch, if the feed wants them.
     recorded: Option<Vec<Item>>,
+    /// The first commands of the next batch, if the loop has decoded them to see whether they are quick.
+    decoded: VecDeque<(LogIndex, A::Command)>,
+    /// Each snapshot holds a clone until it is written.
+    snapshots: Arc<()>,
+    /// The application after a failure on the loop. To free it may take long, so it goes with the machine.
+    failed: Option<A>,
+}
+
+/// An entry that is to be carried out, without its stamp and its session.
+struct Step<'a, A: Application> {
+    index: LogIndex,
+    payload: &'a [u8],
+    /// The command in `payload`, if it was decoded already.
+    decoded: Option<A::Command>,
 }
 
 /// Why the node cannot go on. To skip an entry would make the nodes differ.
@@ -115,6 +132,9 @@ impl<A: Application> Machine<A> {
             shared,
             marker: None,
             recorded: None,
+            decoded: VecDeque::new(),
+            snapshots: Arc::default(),
+            failed: None,
         }
     }
 
@@ -169,12 +189,36 @@ impl<A: Application> Machine<A> {
         Ok(EntryRef { payload, ..entry })
     }
 
+    /// Applies a batch to the locked `state`, and tells the rest of the replica.
+    fn apply_batch(
+        &mut self,
+        mut state: RwLockWriteGuard<'_, Option<A>>,
+        entries: &Entries,
+        replies: &mut Replies,
+        thread: Thread,
+    ) -> Result<(), Failure> {
+        self.recorded = self.shared.feed.begin(entries.last_index().unwrap_or_default());
+        if let Err(failure) = self.apply_to(&mut state, entries, replies, thread) {
+            self.failed = state.take().filter(|_| thread == Thread::Loop);
+            return Err(failure);
+        }
+        // Otherwise the next transaction would take the lock again before a waiting reader has woken up.
+        RwLockWriteGuard::unlock_fair(state);
+        if let Some(recorded) = self.recorded.take() {
+            self.shared.feed.extend(recorded);
+        }
+        self.publish_time()?;
+        self.publish(0);
+        Ok(())
+    }
+
     /// One transaction, or one between each two checksums. After a failure the caller must drop the application.
     fn apply_to(
         &mut self,
         state: &mut RwLockWriteGuard<'_, Option<A>>,
         entries: &Entries,
         replies: &mut Replies,
+        thread: Thread,
     ) -> Result<(), Failure> {
         begin(state)?;
         for entry in entries.iter() {
@@ -187,10 +231,14 @@ impl<A: Application> Machine<A> {
                     self.commit(state)?;
                 }
                 let app = state.as_mut().ok_or(Failure::Gone)?;
+                let decoded = self.decoded.pop_front_if(|(index, _)| *index == entry.index).map(|(_, command)| command);
                 let Machine { sessions, progress, shared, recorded, .. } = self;
-                sessions.apply(&entry, replies, |payload| match recorded {
-                    Some(recorded) => carry_out_and_record(app, entry.index, payload, progress, shared, recorded),
-                    None => carry_out(app, entry.index, payload, progress, shared),
+                sessions.apply(&entry, replies, |payload| {
+                    let step = Step { index: entry.index, payload, decoded };
+                    match recorded {
+                        Some(recorded) => carry_out_and_record(app, step, progress, shared, recorded),
+                        None => carry_out(app, step, progress, shared),
+                    }
                 })?;
                 if is_apart {
                     begin(state)?;
@@ -198,8 +246,8 @@ impl<A: Application> Machine<A> {
             }
             self.progress.applied = entry.index;
             self.shared.feed.set_state_index(entry.index);
-            // Readers of a database must not see what is not committed.
-            if !A::IS_ON_DISK {
+            // Readers of a database must not see what is not committed, and the loop must not wait for a reader.
+            if !A::IS_ON_DISK && thread != Thread::Loop {
                 RwLockWriteGuard::bump(state);
             }
         }
@@ -274,19 +322,19 @@ fn deadline_events<A: Application>(app: &A, index: LogIndex, time: Option<Durati
 /// Like [`carry_out`]. An entry that concerns the application is added to the `recorded` changes.
 fn carry_out_and_record<A: Application>(
     app: &mut A,
-    index: LogIndex,
-    payload: &[u8],
+    step: Step<'_, A>,
     progress: &mut Progress,
     shared: &Shared,
     recorded: &mut Vec<Item>,
 ) -> Result<Vec<u8>, Failure> {
+    let Step { index, payload, .. } = step;
     let command = match Entry::of(payload) {
         Entry::Command => payload.to_vec(),
         Entry::Tick => Vec::new(),
-        _ => return carry_out(app, index, payload, progress, shared),
+        _ => return carry_out(app, step, progress, shared),
     };
     let events = deadline_events(app, index, progress.time)?;
-    let reply = carry_out(app, index, payload, progress, shared)?;
+    let reply = carry_out(app, step, progress, shared)?;
     recorded.push(Item { index, time: progress.time, command, reply: reply.clone(), events });
     Ok(reply)
 }
@@ -294,14 +342,18 @@ fn carry_out_and_record<A: Application>(
 /// Returns the reply.
 fn carry_out<A: Application>(
     app: &mut A,
-    index: LogIndex,
-    payload: &[u8],
+    step: Step<'_, A>,
     progress: &mut Progress,
     shared: &Shared,
 ) -> Result<Vec<u8>, Failure> {
+    let Step { index, payload, decoded } = step;
     match Entry::of(payload) {
         Entry::Command => {
-            let command = format::decode(format::COMMAND, payload).map_err(|why| Failure::Unknown(index, why))?;
+            let command = match decoded {
+                Some(command) => command,
+                None => format::decode(format::COMMAND, payload).map_err(|why| Failure::Unknown(index, why))?,
+            };
+            shared.quick_commands.note::<A>(&command);
             advance_time(app, index, progress.time)?;
             let outcome = caught(|| app.apply(index, command)).map_err(|text| Failure::Panic(index, text))?;
             let reply = outcome.map_err(|error| Failure::of(format!("apply the command at index {index}"), &error))?;
@@ -332,18 +384,25 @@ impl<A: Application> StateMachine for Machine<A> {
     fn apply(&mut self, entries: &Entries, replies: &mut Replies) -> Result<(), Failure> {
         let shared = self.shared.clone();
         let _in_call = shared.work.begin_call();
-        self.recorded = shared.feed.begin(entries.last_index().unwrap_or_default());
         let lock = self.state.clone();
-        let mut state = lock.write();
-        self.apply_to(&mut state, entries, replies).inspect_err(|_| *state = None)?;
-        // Otherwise the next transaction would take the lock again before a waiting reader has woken up.
-        RwLockWriteGuard::unlock_fair(state);
-        if let Some(recorded) = self.recorded.take() {
-            self.shared.feed.extend(recorded);
+        self.apply_batch(lock.write(), entries, replies, Thread::Other)
+    }
+
+    fn is_prompt(&self, work: raft_node_api::Work<'_>) -> bool {
+        matches!(work, raft_node_api::Work::Apply(entries) if self.may_be_quick(entries))
+    }
+
+    fn apply_promptly(&mut self, entries: &Entries, replies: &mut Replies) -> Result<bool, Failure> {
+        if !self.decode_while_quick(entries) {
+            return Ok(false);
         }
-        self.publish_time()?;
-        self.publish(0);
-        Ok(())
+        let lock = self.state.clone();
+        let Some(state) = lock.try_write() else { return Ok(false) };
+        // Under the lock, so that no query takes a copy meanwhile.
+        if self.has_copies() {
+            return Ok(false);
+        }
+        self.apply_batch(state, entries, replies, Thread::Loop).map(|()| true)
     }
 
     /// An empty query only waits for its turn, and the reader then looks at the state itself. The only other query asks for
@@ -378,7 +437,7 @@ impl<A: Application> StateMachine for Machine<A> {
         let head = [format::version_head(self.progress.required_version), self.sessions.encode_table()].concat();
         let state = self.state.read().as_ref().ok_or(Failure::Gone)?.snapshot();
         let head = [stamp::snapshot_head(self.progress.time), head].concat();
-        Ok(Some(Box::new(Snapshot { head, state })))
+        Ok(Some(Box::new(Snapshot { head, state, _in_progress: self.snapshots.clone() })))
     }
 
     fn restore(&mut self, meta: &SnapshotMeta, data: &mut dyn Read) -> Result<(), RestoreError<Failure>> {
@@ -413,7 +472,7 @@ impl<A: Application> StateMachine for Machine<A> {
 }
 
 /// Closes a database although handles to the node are left, so that another node can open it.
-impl<A> Drop for Machine<A> {
+impl<A: Application> Drop for Machine<A> {
     fn drop(&mut self) {
         let _app = self.state.write().take();
         self.shared.events.close();
@@ -425,6 +484,8 @@ impl<A> Drop for Machine<A> {
 struct Snapshot {
     head: Vec<u8>,
     state: Box<dyn Cut>,
+    /// See [`Machine::snapshots`].
+    _in_progress: Arc<()>,
 }
 
 impl Cut for Snapshot {

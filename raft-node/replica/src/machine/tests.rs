@@ -16,6 +16,7 @@ use crate::application::disk::{DiskApp, OnDisk, Record, SnapshotWriter};
 
 #[cfg(target_os = "linux")]
 mod fairness;
+mod quick;
 
 #[derive(Clone, Debug, Default)]
 struct Tables {

@@ -2,8 +2,11 @@
 //! and the commands that members forward.
 //!
 //! The native port hands over the requests that have come together. One task on the application's runtime decodes them, asks
-//! the closure, and proposes all commands in one batch. So the application's code never runs on the node's loop, and an
-//! idle replica has neither a thread nor a task for its clients. The replies go from the state machine straight to the port.
+//! the closure, and proposes all commands in one batch. So an idle replica has neither a thread nor a task for its
+//! clients. The replies go from the state machine straight to the port.
+//!
+//! If the application has [quick](crate::App::is_quick) commands, the node's loop serves a few short commands itself, which
+//! saves the way to the task and back. Otherwise the application's code never runs on the loop.
 
 mod forwarded;
 mod reads;
@@ -13,6 +16,7 @@ mod writes;
 
 use std::sync::Arc;
 
+use bytes::Bytes;
 use raft_node_api::protocol::{Request, Response};
 use raft_node_api::{Consistency, RequestError};
 use raft_node_remote::wire;
@@ -24,7 +28,7 @@ use tokio::runtime::Handle;
 #[cfg(feature = "fuzzing")]
 pub(crate) use self::forwarded::check;
 pub(crate) use self::reads::WAIT_FOR;
-pub(crate) use self::writes::Checked;
+pub(crate) use self::writes::Decoded;
 #[cfg(any(test, feature = "fuzzing"))]
 pub(crate) use self::writes::normalise;
 use super::rights::{Admin, Caller, Rights};
@@ -33,10 +37,21 @@ use crate::application::replicated::{Application, State};
 use crate::error::ReplicaError;
 use crate::peers::members;
 use crate::peers::versions::Gate;
+use crate::state::quick::Thread;
 use crate::state::shared::Shared;
 
 /// Most characters of a refusal. A decoder's error may quote all of a request.
 const REFUSAL_CHARS: usize = 1000;
+/// Most commands of a batch that the loop serves itself, and most bytes of all of them.
+const LOOP_COMMANDS: usize = 16;
+const LOOP_BYTES: usize = 8 << 10;
+
+/// The queries of a batch.
+#[derive(Default)]
+struct Reads {
+    stale: Vec<(Ticket, Bytes)>,
+    linearizable: Vec<(Ticket, Bytes)>,
+}
 
 pub(crate) struct Clients<A> {
     router: Arc<Router>,
@@ -75,17 +90,45 @@ impl<A: Application> Clients<A> {
             || admin_call(request).is_some() && !self.caller(caller).is_member()
     }
 
+    /// Called on the node's loop.
     pub(super) fn take(self: &Arc<Self>, requests: Batch) {
-        if !requests.is_empty() {
+        if requests.is_empty() {
+            return;
+        }
+        if self.is_fit_for_loop(&requests) {
+            let reads = self.dispatch(requests, Thread::Loop);
+            debug_assert!(reads.stale.is_empty() && reads.linearizable.is_empty());
+        } else {
             self.runtime.spawn(self.clone().serve(requests));
         }
     }
 
+    /// Whether the requests are a few short commands of an application that has quick ones.
+    fn is_fit_for_loop(&self, requests: &Batch) -> bool {
+        let command_bytes = |(ticket, request): &(Ticket, Request)| match request {
+            Request::Write { command, .. } if is_remote(request) || self.caller(ticket.caller()).is_member() => {
+                Some(command.len())
+            }
+            _ => None,
+        };
+        self.shared.quick_commands.exist()
+            && requests.len() <= LOOP_COMMANDS
+            && requests.iter().map(command_bytes).sum::<Option<usize>>().is_some_and(|bytes| bytes <= LOOP_BYTES)
+    }
+
     async fn serve(self: Arc<Self>, requests: Batch) {
-        let Some((first, _)) = requests.first() else { return };
+        let Reads { stale, linearizable } = self.dispatch(requests, Thread::Other);
+        tokio::join!(self.read_stale(stale), self.read(linearizable));
+    }
+
+    /// Serves all requests but the queries, which it returns.
+    fn dispatch(self: &Arc<Self>, requests: Batch, thread: Thread) -> Reads {
+        let mut reads = Reads::default();
+        let Some((first, _)) = requests.first() else { return reads };
         let of_group = self.rights.check_group(self.caller(first.caller()));
         let is_member = self.caller(first.caller()).is_member();
-        let [mut writes, mut forwarded, mut stale, mut linearizable] = [const { Vec::new() }; 4];
+        let mut writes = Vec::new();
+        let mut forwarded = Vec::new();
         for (ticket, request) in requests {
             if is_remote(&request)
                 && let Err(refusal) = &of_group
@@ -99,14 +142,14 @@ impl<A: Application> Clients<A> {
                 Request::Read { query, consistency, .. } if query == QUERY => {
                     self.runtime.spawn(self.clone().report_shards(ticket, consistency));
                 }
-                Request::Read { query, consistency: Consistency::Stale, .. } => stale.push((ticket, query)),
-                Request::Read { query, .. } => linearizable.push((ticket, query)),
+                Request::Read { query, consistency: Consistency::Stale, .. } => reads.stale.push((ticket, query)),
+                Request::Read { query, .. } => reads.linearizable.push((ticket, query)),
                 request => self.administer(ticket, request),
             }
         }
         self.submit_forwarded(forwarded);
-        self.submit(writes);
-        tokio::join!(self.read_stale(stale), self.read(linearizable));
+        self.submit(writes, thread);
+        reads
     }
 
     fn administer(self: &Arc<Self>, ticket: Ticket, request: Request) {

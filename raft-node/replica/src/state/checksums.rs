@@ -98,6 +98,11 @@ impl Checksums {
         drop(outdated);
     }
 
+    /// Whether a checksum is being computed in the background.
+    pub(crate) fn is_computing(&self) -> bool {
+        self.0.lock().thread.is_some()
+    }
+
     /// Waits for the checksum that is being computed, since its view may keep the database open.
     pub(crate) fn close(&self) {
         let waiting = self.0.lock().waiting.take();

@@ -151,6 +151,12 @@ impl Clock {
         self.schedule.borrow().is_on
     }
 
+    /// Whether the time is on, and the state has no deadline up to `time`.
+    pub(crate) fn has_nothing_due(&self, time: Duration) -> bool {
+        let Schedule { is_on, deadline } = *self.schedule.borrow();
+        is_on && deadline.is_none_or(|deadline| deadline > time)
+    }
+
     pub(crate) fn schedule(&self) -> watch::Receiver<Schedule> {
         self.schedule.subscribe()
     }

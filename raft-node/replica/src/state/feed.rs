@@ -145,8 +145,12 @@ impl Feed {
         let mut kept = self.kept.lock();
         kept.readers -= 1;
         if !kept.is_wanted() {
-            let newest = kept.recorded_through;
-            kept.forget_up_to(newest);
+            kept.complete_after = kept.complete_after.max(kept.recorded_through);
+            kept.bytes = 0;
+            let items = std::mem::take(&mut kept.items);
+            // The state machine does not wait until they are freed.
+            drop(kept);
+            drop(items);
         }
     }
 

@@ -6,6 +6,7 @@ pub(crate) mod events;
 pub(crate) mod feed;
 pub(crate) mod home;
 pub(crate) mod long_work;
+pub(crate) mod quick;
 pub(crate) mod readers;
 pub(crate) mod reads;
 pub(crate) mod shared;

@@ -106,6 +106,10 @@ impl Readers {
         Ok(reader)
     }
 
+    pub(crate) fn is_any_running(&self) -> bool {
+        *self.running.lock() > 0
+    }
+
     /// Has the next query ask for a new reader. A restore may have put another database in the place of the old one.
     pub(crate) fn renew(&self) {
         let _old = self.reader.lock().take();

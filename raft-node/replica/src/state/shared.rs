@@ -14,6 +14,7 @@ use super::events::Events;
 use super::feed::Feed;
 use super::home::{Home, RequiredVersion};
 use super::long_work::{LongWork, Work};
+use super::quick::QuickCommands;
 use super::readers::Readers;
 
 pub(crate) struct Shared {
@@ -28,6 +29,7 @@ pub(crate) struct Shared {
     pub(crate) feed: Feed,
     pub(crate) checksums: Checksums,
     pub(crate) work: LongWork,
+    pub(crate) quick_commands: QuickCommands,
     pub(crate) readers: Arc<Readers>,
     /// This node's entry among its `peers`, which it tells the others.
     pub(crate) own_address: Option<String>,
@@ -46,6 +48,7 @@ impl Shared {
             feed: Feed::default(),
             checksums: Checksums::default(),
             work: LongWork::default(),
+            quick_commands: QuickCommands::default(),
             readers: Readers::new().into(),
             own_address: None,
             restored_term: AtomicU64::new(0),

@@ -17,6 +17,7 @@ use crate::application::owners::{FIRST_OWNER, SessionOwner};
 use crate::application::replicated::Application;
 use crate::error::ReplicaError;
 use crate::port::rights::guarded;
+use crate::state::quick::{Thread, is_quick};
 
 /// The node's encoding of a command may be so many times as long as the client's, plus [`GROWTH_BYTES`]. It has the fields that
 /// an older client leaves out. Without a limit, a list of empty structs would grow a hundredfold before any right is checked.
@@ -37,19 +38,40 @@ pub(crate) struct Checked {
     pub(crate) needs_time: bool,
 }
 
-impl Checked {
-    /// Checks the command that a caller has `sent`. `check_rights` sees it as the nodes will apply it.
-    pub(crate) fn of<A: Application>(
-        sent: &[u8],
+/// A caller's command as the nodes will apply it, and its bytes for the log.
+pub(crate) struct Decoded<A: Application> {
+    command: A::Command,
+    bytes: Vec<u8>,
+}
+
+impl<A: Application> Decoded<A> {
+    const CHECK: &str = "the application's check of the command";
+
+    /// Decodes the command that a caller has `sent`.
+    pub(crate) fn of(sent: &[u8]) -> Result<Self, ReplicaError> {
+        let (command, bytes) = guarded(Self::CHECK, || normalise::<A>(sent))?;
+        Ok(Decoded { command, bytes })
+    }
+
+    pub(crate) fn check(
+        self,
         check_rights: impl FnOnce(&A::Command) -> Result<(), ReplicaError>,
-    ) -> Result<Self, ReplicaError> {
-        guarded("the application's check of the command", || {
-            let (command, bytes) = normalise::<A>(sent)?;
+    ) -> Result<Checked, ReplicaError> {
+        guarded(Self::CHECK, || {
+            let Decoded { command, bytes } = self;
             check_rights(&command)?;
             let needs_time = A::USES_TIME && A::needs_time(&command);
             Ok(Checked { command: bytes, version: A::needs(&command), needs_time })
         })
     }
+}
+
+/// A client's command, before its rights are checked.
+struct Submitted<A: Application> {
+    ticket: Ticket,
+    /// `None` if the client asks for a session.
+    place: Option<Place>,
+    decoded: Decoded<A>,
 }
 
 /// Decodes a client's command, and returns it with the bytes for the log.
@@ -72,17 +94,43 @@ pub(crate) fn normalise<A: Application>(sent: &[u8]) -> Result<(A::Command, Vec<
 }
 
 impl<A: Application> Clients<A> {
-    /// Proposes the commands in one batch. A command that has to wait for something gets a task of its own.
-    pub(super) fn submit(self: &Arc<Self>, writes: Vec<(Ticket, Bytes)>) {
-        let Some((first, _)) = writes.first() else { return };
+    /// Decodes the commands, and proposes those that are allowed. The loop leaves those that are not quick to a task.
+    pub(super) fn submit(self: &Arc<Self>, writes: Vec<(Ticket, Bytes)>, thread: Thread) {
+        if writes.is_empty() {
+            return;
+        }
         if !self.leads() {
             return writes.into_iter().for_each(|(ticket, _)| self.redirect(ticket));
         }
-        let owner = SessionOwner::named(first.caller());
-        let mut proposals = Vec::with_capacity(writes.len());
-        for (ticket, body) in writes {
-            let allowed = match self.allow(ticket.caller(), &body) {
-                Ok(allowed) => allowed,
+        let submitted = writes.into_iter().filter_map(|(ticket, body)| match self.decode(ticket.caller(), &body) {
+            Ok((place, decoded)) => Some(Submitted { ticket, place, decoded }),
+            Err(refusal) => {
+                refuse(ticket, refusal);
+                None
+            }
+        });
+        if thread != Thread::Loop {
+            return self.propose(submitted);
+        }
+        let (quick, others): (Vec<_>, Vec<_>) = submitted.partition(|one| is_quick::<A>(&one.decoded.command));
+        self.propose(quick);
+        if !others.is_empty() {
+            let clients = self.clone();
+            self.runtime.spawn(async move { clients.propose(others) });
+        }
+    }
+
+    /// Checks the rights to one client's commands, and proposes them in one batch. A command that has to wait for something
+    /// gets a task of its own.
+    fn propose(self: &Arc<Self>, commands: impl IntoIterator<Item = Submitted<A>>) {
+        let mut commands = commands.into_iter().peekable();
+        let Some(first) = commands.peek() else { return };
+        let owner = SessionOwner::named(first.ticket.caller());
+        let mut proposals = Vec::new();
+        for Submitted { ticket, place, decoded } in commands {
+            let allowed = match decoded.check(|command| self.rights.check_submit(self.caller(ticket.caller()), command))
+            {
+                Ok(checked) => Allowed { place, checked },
                 Err(refusal) => {
                     refuse(ticket, refusal);
                     continue;
@@ -95,7 +143,7 @@ impl<A: Application> Clients<A> {
             {
                 Some(Ok(entry)) => proposals.push(ticket.propose(entry)),
                 Some(Err(refusal)) => refuse(ticket, refusal),
-                None => _ = tokio::spawn(self.clone().submit_slowly(ticket, owner, allowed)),
+                None => _ = self.runtime.spawn(self.clone().submit_slowly(ticket, owner, allowed)),
             }
         }
         if !proposals.is_empty() {
@@ -107,7 +155,7 @@ impl<A: Application> Clients<A> {
         version == 0 || version <= self.shared.events.required_version()
     }
 
-    fn allow(&self, caller: &str, body: &[u8]) -> Result<Allowed, ReplicaError> {
+    fn decode(&self, caller: &str, body: &[u8]) -> Result<(Option<Place>, Decoded<A>), ReplicaError> {
         self.rights.check_served(self.caller(caller))?;
         let Some(Submission { place, command }) = Submission::decode(body) else {
             return Err(ReplicaError::Refused("this node does not know the kind of request".to_owned()));
@@ -115,8 +163,7 @@ impl<A: Application> Clients<A> {
         if place.is_some_and(|place| place.serial >= FIRST_OWNER) {
             return Err(ReplicaError::Refused("the serial number is too high".to_owned()));
         }
-        let checked = Checked::of::<A>(command, |command| self.rights.check_submit(self.caller(caller), command))?;
-        Ok(Allowed { place, checked })
+        Ok((place, Decoded::of(command)?))
     }
 
     /// The log entry for a command. Its session keeps only the newest reply.

@@ -4,3 +4,4 @@ mod failures;
 mod forwarding;
 mod leadership;
 mod linearizability;
+mod quick;
