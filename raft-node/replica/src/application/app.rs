@@ -1,8 +1,9 @@
 //! What an application implements.
 
-use std::io::{self, BufReader, Read, Write};
+use std::io::{self, BufReader, BufWriter, Read, Write};
 use std::time::Duration;
 
+use raft_net::harmless;
 use raft_node_api::Cut;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -152,29 +153,45 @@ pub trait App: Serialize + DeserializeOwned + Send + Sync + 'static {
         Vec::<()>::new()
     }
 
+    /// A copy of the state that later commands do not change, if that is cheap: `Some(self.clone())` for a state whose large
+    /// parts are in persistent collections or behind `Arc`s. Commands wait while this runs.
+    ///
+    /// [Snapshots](Self::snapshot) and [checksums](Self::background_checksum) are then made from the copy on other threads,
+    /// while commands go on. With `None`, the default, commands wait for them.
+    ///
+    /// While the copy lives, `Arc::make_mut` clones all that is behind the `Arc`. So split a large collection into many.
+    fn cheap_copy(&self) -> Option<Self> {
+        None
+    }
+
     /// A checksum of the state, for [`verify`](crate::Replica::verify). With `None`, the default, states are not compared.
     ///
     /// Equal states must have the same checksum in every process and version. [`checksum(self)`](crate::checksum) does that
-    /// for a state without a `HashMap` or `HashSet`. Commands wait while this runs, so for a large state implement
-    /// [`background_checksum`](Self::background_checksum) instead.
+    /// for a state without a `HashMap` or `HashSet`. Commands wait while this runs, so give a large state a
+    /// [`cheap_copy`](Self::cheap_copy).
     fn checksum(&self) -> Option<u64> {
         None
     }
 
     /// Fixes the present state, as a cheap copy, and returns what computes its checksum on another thread while commands
-    /// go on. With `None`, the default, [`checksum`](Self::checksum) is called instead.
+    /// go on. With `None`, [`checksum`](Self::checksum) is called instead. The default calls `checksum` on a
+    /// [`cheap_copy`](Self::cheap_copy), if there is one.
     ///
     /// A node that stops waits for a checksum that it has begun.
     fn background_checksum(&self) -> Option<BackgroundChecksum> {
-        None
+        let copy = self.cheap_copy()?;
+        Some(Box::new(move || Ok(copy.checksum())))
     }
 
     /// The present state, to be written as a snapshot on another thread. Commands wait while this runs.
     ///
-    /// The default encodes the state into memory. For a large state, return a cheap copy that encodes itself later, and
-    /// implement [`restore`](Self::restore) to match.
+    /// The default takes a [`cheap_copy`](Self::cheap_copy), or else encodes the state into memory. Both write the same bytes.
+    /// For a format of your own, implement this and [`restore`](Self::restore).
     fn snapshot(&self) -> Box<dyn Cut> {
-        Box::new(Encoded(format::encode(format::STATE, self)))
+        match self.cheap_copy() {
+            Some(copy) => Box::new(Copied(copy)),
+            None => Box::new(Encoded(format::encode(format::STATE, self))),
+        }
     }
 
     /// Reads what [`snapshot`](Self::snapshot) has written, in this version of the program or an earlier one.
@@ -192,6 +209,62 @@ struct Encoded(Result<Vec<u8>, String>);
 
 impl Cut for Encoded {
     fn write_to(self: Box<Self>, out: &mut dyn Write) -> io::Result<()> {
-        out.write_all(&self.0.map_err(|why| io::Error::other(format!("the state cannot be encoded: {why}")))?)
+        out.write_all(&self.0.map_err(|why| unencodable(&why))?)
+    }
+}
+
+/// A copy of the state. It is encoded piece by piece, and dropped, on the thread that writes the snapshot.
+struct Copied<A>(A);
+
+impl<A: App> Cut for Copied<A> {
+    fn write_to(self: Box<Self>, out: &mut dyn Write) -> io::Result<()> {
+        let mut out = BufWriter::new(out);
+        out.write_all(&format::STATE)?;
+        rmp_serde::encode::write_named(&mut out, &self.0).map_err(|error| match error {
+            // The kind of an I/O error tells a full disk.
+            rmp_serde::encode::Error::InvalidValueWrite(error) => error.into(),
+            error => unencodable(&harmless(&error.to_string())),
+        })?;
+        out.flush()
+    }
+}
+
+fn unencodable(why: &str) -> io::Error {
+    io::Error::other(format!("the state cannot be encoded: {why}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use serde::Deserialize;
+
+    use super::*;
+
+    #[derive(Clone, Serialize, Deserialize)]
+    struct Text<const HAS_COPY: bool> {
+        text: String,
+    }
+
+    impl<const HAS_COPY: bool> App for Text<HAS_COPY> {
+        type Command = ();
+        type Reply = ();
+
+        fn apply(&mut self, (): ()) {}
+
+        fn cheap_copy(&self) -> Option<Self> {
+            HAS_COPY.then(|| self.clone())
+        }
+    }
+
+    #[test]
+    fn a_copy_is_written_in_the_default_format_and_keeps_the_kind_of_an_error() {
+        for text in ["x".to_owned(), "x".repeat(100_000)] {
+            let copied = Text::<true> { text: text.clone() };
+            let [mut from_copy, mut at_once] = [Vec::new(), Vec::new()];
+            copied.snapshot().write_to(&mut from_copy).unwrap();
+            Text::<false> { text }.snapshot().write_to(&mut at_once).unwrap();
+            assert_eq!(from_copy, at_once);
+            let error = copied.snapshot().write_to(&mut &mut [0; 5][..]).unwrap_err();
+            assert_eq!(error.kind(), io::ErrorKind::WriteZero);
+        }
     }
 }

@@ -4,6 +4,7 @@ mod bootstrap;
 mod calculator;
 mod calls;
 mod changes;
+mod cheap_copy;
 mod checksums;
 mod disk;
 mod groups;
