@@ -60,7 +60,7 @@ pub(crate) struct Manager {
     making: bool,
     /// The snapshot file that is being written, once the keeper has begun with it.
     growing: Option<Arc<Growth>>,
-    /// Bytes of the last snapshot that was made.
+    /// Bytes of the last snapshot that was made, or from which a state machine without a disk was restored.
     size: u64,
     /// Bytes that a snapshot would have now, by the state machine's estimate; 0 if it does not know.
     expected_size: u64,
@@ -139,7 +139,7 @@ impl Manager {
 
     /// What the state machine is to do now, if the policy says that the log is to be compacted.
     pub(crate) fn task(&mut self) -> Option<Task> {
-        if self.directory.is_none() || !self.ledger.is_due() {
+        if self.directory.is_none() || !self.ledger.is_due(self.compaction_bytes()) {
             return None;
         }
         self.is_full = false;
@@ -441,6 +441,9 @@ impl Manager {
         count(&self.metrics.restored);
         self.metrics.newest.fetch_max(last.0, Ordering::Relaxed);
         if let Some(directory) = &self.directory {
+            if !self.machine_is_durable {
+                self.size = directory.newest().map_or(self.size, |stored| stored.size);
+            }
             directory.release(last);
             self.tidying = Some(Task::Tidy);
         }

@@ -8,6 +8,10 @@ use raft_core::LogIndex;
 ///
 /// The [budget of the node](crate::NodeBuilder::max_log_bytes) comes first: to stay within it, a node compacts sooner and
 /// keeps less.
+///
+/// A state machine without a disk writes its whole state for each compaction. So for it, a limit `entries` or `bytes` that has
+/// its default value counts only once the log has grown by the size of the last snapshot, or by 5 000 000 entries. A limit with
+/// any other value holds exactly.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SnapshotPolicy {
     /// Entries that are applied from one compaction to the next. 0: entries are not counted. Default: 500 000.
@@ -61,7 +65,7 @@ const LAG_STEPS: u64 = 256;
 /// a link of 200 Mbit/s a GiB takes about as long either way (`cargo xtask bench catchup`).
 const LAG_TO_SNAPSHOT: u64 = 2;
 /// A follower that lacks more entries than this gets a snapshot, too: the journal needs 24 bytes of memory for each
-/// entry that was written by itself.
+/// entry that was written by itself. For the same reason, no compaction waits longer for the log to outgrow the state.
 const MAX_LAG_ENTRIES: u64 = 5_000_000;
 
 /// Remembers how many bytes had been applied at some log indices.
@@ -178,13 +182,18 @@ impl Ledger {
     }
 
     /// Whether the state has to be made durable now, so that the log can be compacted. Returns `true` once for each
-    /// compaction.
-    pub(crate) fn is_due(&mut self) -> bool {
+    /// compaction. That would write about `written` bytes.
+    pub(crate) fn is_due(&mut self, written: u64) -> bool {
         let (index, bytes) = self.last_time;
-        let over = |limit: u64, grown: u64| limit > 0 && grown >= limit;
+        let entries = self.applied.0.saturating_sub(index.0) + self.ahead.0;
+        let bytes = self.applied_bytes - bytes + self.ahead.1;
+        // So snapshots write no more than the log does, and a restart replays no more than it restores.
+        let is_worthwhile = bytes >= written || entries >= MAX_LAG_ENTRIES;
+        let over =
+            |limit: u64, default: u64, grown: u64| limit > 0 && grown >= limit && (is_worthwhile || limit != default);
+        let default = SnapshotPolicy::default();
         let due = self.durable_goal.is_none()
-            && (over(self.policy.entries, self.applied.0.saturating_sub(index.0) + self.ahead.0)
-                || over(self.policy.bytes, self.applied_bytes - bytes + self.ahead.1));
+            && (over(self.policy.entries, default.entries, entries) || over(self.policy.bytes, default.bytes, bytes));
         if due {
             self.demand();
         }
@@ -294,32 +303,32 @@ mod tests {
     fn it_is_time_after_so_many_entries_or_bytes_and_said_once() {
         let mut by_entries = ledger(100, 0, 10, 1 << 30);
         (1..100).for_each(|index| by_entries.applied(LogIndex(index), 1 << 20));
-        assert!(!by_entries.is_due());
+        assert!(!by_entries.is_due(0));
         by_entries.applied(LogIndex(100), 1);
-        assert!(by_entries.is_due() && !by_entries.is_due());
+        assert!(by_entries.is_due(0) && !by_entries.is_due(0));
         assert_eq!(by_entries.compact(LogIndex(99)), None, "not yet durable");
         by_entries.applied(LogIndex(130), 1);
         assert_eq!(by_entries.compact(LogIndex(120)), Some(LogIndex(110)));
         assert_eq!(by_entries.compact(LogIndex(130)), None, "said once");
-        assert!(!by_entries.is_due());
+        assert!(!by_entries.is_due(0));
         by_entries.applied(LogIndex(200), 1);
-        assert!(by_entries.is_due());
+        assert!(by_entries.is_due(0));
         by_entries.give_up();
-        assert!(!by_entries.is_due() && by_entries.compact(LogIndex(300)).is_none());
+        assert!(!by_entries.is_due(0) && by_entries.compact(LogIndex(300)).is_none());
 
         let mut by_bytes = ledger(0, 1000, 10, 1 << 30);
         by_bytes.applied(LogIndex(5000), 999);
-        assert!(!by_bytes.is_due());
+        assert!(!by_bytes.is_due(0));
         by_bytes.applied(LogIndex(5001), 1);
-        assert!(by_bytes.is_due());
+        assert!(by_bytes.is_due(0));
         assert_eq!(by_bytes.compact(LogIndex(5001)), Some(LogIndex(4991)));
         by_bytes.restored(LogIndex(9000));
         by_bytes.applied(LogIndex(9001), 999);
-        assert!(!by_bytes.is_due());
+        assert!(!by_bytes.is_due(0));
 
         let mut never = ledger(0, 0, 0, 0);
         never.applied(LogIndex(1 << 40), 1 << 50);
-        assert!(!never.is_due());
+        assert!(!never.is_due(0));
         never.demand();
         assert_eq!(never.compact(LogIndex(1 << 40)), Some(LogIndex(1 << 40)));
     }
@@ -329,9 +338,29 @@ mod tests {
         let mut ledger = ledger(100, 0, 0, 0).ahead_by(0.25);
         for due in [75, 175, 275] {
             ledger.applied(LogIndex(due - 1), 1);
-            assert!(!ledger.is_due(), "{due}");
+            assert!(!ledger.is_due(0), "{due}");
             ledger.applied(LogIndex(due), 1);
-            assert!(ledger.is_due() && ledger.compact(LogIndex(due)).is_some(), "{due}");
+            assert!(ledger.is_due(0) && ledger.compact(LogIndex(due)).is_some(), "{due}");
+        }
+    }
+
+    #[test]
+    fn only_default_limits_wait_until_the_log_has_grown_by_the_size_of_the_state() {
+        const STATE: u64 = 1 << 30;
+        let SnapshotPolicy { entries, bytes, .. } = SnapshotPolicy::default();
+        let cases = [
+            ((entries, bytes), (entries, STATE - 1), false),
+            ((entries, bytes), (1, STATE), true),
+            ((entries, bytes), (MAX_LAG_ENTRIES, 1), true),
+            ((100, bytes), (100, 1), true),
+            ((100, bytes), (99, bytes), false),
+            ((entries, 100), (1, 100), true),
+            ((0, 0), (MAX_LAG_ENTRIES, STATE), false),
+        ];
+        for (limits, grown, is_due) in cases {
+            let mut ledger = ledger(limits.0, limits.1, 0, 0);
+            ledger.applied(LogIndex(grown.0), grown.1);
+            assert_eq!(ledger.is_due(STATE), is_due, "{grown:?} with the limits {limits:?}");
         }
     }
 
@@ -340,11 +369,11 @@ mod tests {
         let policy = SnapshotPolicy { entries: 1000, bytes: 5000, ..KEEPS_NOTHING };
         for (kept, bytes, due) in [(200, 0, 280), (0, 4900, 10), (200, 1000, 280), (999, 0, 1000)] {
             let mut ledger = Ledger::new(policy.clone(), LogIndex(100), LogIndex(100 + kept), bytes).ahead_by(0.9);
-            assert!(!ledger.is_due(), "{kept} entries with {bytes} bytes were kept");
+            assert!(!ledger.is_due(0), "{kept} entries with {bytes} bytes were kept");
             (kept + 1..due).for_each(|index| ledger.applied(LogIndex(100 + index), 1));
-            assert!(!ledger.is_due(), "{due}");
+            assert!(!ledger.is_due(0), "{due}");
             ledger.applied(LogIndex(100 + due), 1);
-            assert!(ledger.is_due(), "{due}");
+            assert!(ledger.is_due(0), "{due}");
         }
     }
 
@@ -352,7 +381,7 @@ mod tests {
     fn what_is_kept_is_limited_in_entries_and_in_bytes() {
         let mut ledger = ledger(10_000, 0, 5000, 16 << 10);
         (1..=10_000).for_each(|index| ledger.applied(LogIndex(index), 100));
-        assert!(ledger.is_due());
+        assert!(ledger.is_due(0));
         let up_to = ledger.compact(LogIndex(10_000)).unwrap();
         let kept = (10_000 - up_to.0) * 100;
         assert!((15 << 10..=16 << 10).contains(&kept), "{kept} bytes");
@@ -404,9 +433,9 @@ mod tests {
     fn after_a_start_only_entries_are_counted_until_positions_are_known() {
         let policy = SnapshotPolicy { entries: 100, keep_entries: 30, keep_bytes: 1000, ..KEEPS_NOTHING };
         let mut ledger = Ledger::new(policy, LogIndex(1000), LogIndex(1090), 900);
-        assert!(!ledger.is_due());
+        assert!(!ledger.is_due(0));
         ledger.applied(LogIndex(1100), 50);
-        assert!(ledger.is_due());
+        assert!(ledger.is_due(0));
         assert_eq!(ledger.compact(LogIndex(1100)), Some(LogIndex(1070)));
     }
 }
