@@ -26,6 +26,7 @@ use crate::base::advice::Advice;
 use crate::base::error::{Fatal, SnapshotError, TransferFailure};
 use crate::base::metrics::Metrics;
 use crate::base::metrics::checks::Checks;
+use crate::base::requests::barriers::Barriers;
 use crate::base::requests::reply::{Applied, OneShot, RequestError, Responder};
 use crate::base::requests::request::{
     Life, Proposal, ReadRequest, Request, RequestBatch, RequestQueue, Stopped, wait_for_end,
@@ -55,6 +56,7 @@ pub struct Raft {
     address: Option<SocketAddr>,
     metrics: Metrics,
     links: Links,
+    barriers: Arc<Barriers>,
 }
 
 /// What connects a handle with its group.
@@ -75,7 +77,7 @@ pub(crate) struct Links {
 
 impl Raft {
     pub(crate) fn new(id: NodeId, life: Life, address: Option<SocketAddr>, metrics: Metrics, links: Links) -> Self {
-        Raft { id, life, address, metrics, links }
+        Raft { id, life, address, metrics, links, barriers: Arc::default() }
     }
 
     /// The same handle, but [`stopped`](Self::stopped) waits for the end of the whole node.
@@ -192,8 +194,12 @@ impl Raft {
     /// A read has no effect, so it may be repeated after any error. After [`Busy`](RequestError::Busy) (too many reads
     /// wait already), wait for the time that the error names.
     pub async fn read(&self, query: impl Into<Bytes>, consistency: Consistency) -> Result<Bytes, RequestError> {
+        let query: Bytes = query.into();
+        if query.is_empty() && consistency == Consistency::Linearizable {
+            return self.barriers.pass(|reads| self.send(Request::Read(reads))).await.map(|applied| applied.reply);
+        }
         let (responder, outcome) = OneShot::responder();
-        self.send(Request::Read(RequestBatch::from([ReadRequest { query: query.into(), consistency, responder }])));
+        self.send(Request::Read(RequestBatch::from([ReadRequest { query, consistency, responder }])));
         outcome.await.map(|applied| applied.reply)
     }
 
