@@ -13,6 +13,8 @@ use hyper::http::uri::Authority;
 use loona_hpack::{Decoder, Encoder};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
+use super::huffman::without_huffman;
+
 pub(crate) const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 /// Bytes before a frame's payload, and its kinds and flags (RFC 9113, section 6).
 pub(crate) const HEAD: usize = 9;
@@ -99,8 +101,9 @@ impl Rewriter {
     }
 
     fn headers(&mut self) -> Step {
+        let Some(block) = without_huffman(&std::mem::take(&mut self.block)) else { return Step::Malformed };
         let (mut headers, mut bytes, mut is_valid) = (Vec::new(), 0, true);
-        let decoded = self.decoder.decode_with_cb(&std::mem::take(&mut self.block), |name, value| {
+        let decoded = self.decoder.decode_with_cb(&block, |name, value| {
             // As the RFC counts it. The encoding below is shorter, and so fits into a frame.
             bytes += name.len() + value.len() + 32;
             if *name == *b":authority" {

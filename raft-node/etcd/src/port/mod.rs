@@ -1,6 +1,8 @@
 //! The port: sockets, TLS and HTTP/2, and when it is open.
 
 // Each module imports only those above it.
+mod huffman;
+
 mod answer;
 pub(crate) mod authority;
 mod availability;
