@@ -16,6 +16,7 @@ use tonic::metadata::MetadataValue;
 use super::format::{Format, Message, PREFIX};
 use super::json;
 use super::json::Splitter;
+use crate::api::SMALL_BYTES;
 use crate::base::errors::Status;
 
 /// Memory that a decoded operation or comparison takes besides its bytes, roughly.
@@ -23,6 +24,9 @@ const OPERATION_BYTES: usize = 192;
 /// JSON and gzip of more bytes may take milliseconds to decode.
 const QUICK_JSON: usize = 32 << 10;
 const QUICK_GZIP: usize = 4 << 10;
+/// The buffer of a large request grows to so many times what has arrived, and is copied each time. It does not get the
+/// announced length at once, since the client may never send that much.
+const GROWTH: usize = 8;
 /// Most characters of the reason why a request is malformed. It may quote the request.
 const LONGEST_REASON: usize = 1000;
 
@@ -92,7 +96,19 @@ impl RequestReader {
     }
 
     pub(crate) fn push(&mut self, data: &[u8]) {
+        let length = self.bytes.len() + data.len();
+        if length > self.bytes.capacity() && length > SMALL_BYTES {
+            let announced = self.announced_length(data).unwrap_or(0);
+            self.bytes.reserve(announced.clamp(length, GROWTH * length) - self.bytes.len());
+        }
         self.bytes.extend_from_slice(data);
+    }
+
+    /// The length of the next gRPC message with its prefix, as the client states it in the buffered bytes and `data`.
+    fn announced_length(&self, data: &[u8]) -> Option<usize> {
+        let start = if self.bytes.is_empty() { data } else { &self.bytes };
+        let &[_, length @ ..] = start.first_chunk::<PREFIX>().filter(|_| self.format == Format::Grpc)?;
+        Some(PREFIX.saturating_add(u32::from_be_bytes(length) as usize).min(PREFIX + self.limit))
     }
 
     pub(crate) fn buffered(&self) -> usize {
@@ -334,6 +350,24 @@ mod tests {
                 EncodedRequest { encoding, bytes: bytes.into(), limit: LIMIT }.decode::<TxnRequest>().unwrap();
             assert!(decoded.message == txn && decoded.bytes > MAX_TOTAL * size_of::<RequestOp>());
         }
+    }
+
+    #[test]
+    fn the_buffer_of_a_large_request_is_copied_little_and_follows_what_has_arrived() {
+        let put = PutRequest { value: vec![7; 1_000_000].into(), ..Default::default() };
+        let sent = Format::Grpc.encode(&put, put.encoded_len());
+        let mut reader = RequestReader::new(Format::Grpc, Compression::Unsupported, LIMIT);
+        let mut copied = 0;
+        for frame in sent.chunks(16 << 10) {
+            let (length, capacity) = (reader.buffered(), reader.bytes.capacity());
+            reader.push(frame);
+            if reader.bytes.capacity() != capacity {
+                copied += length;
+            }
+            assert!(reader.bytes.capacity() <= GROWTH * reader.buffered());
+        }
+        assert!(copied < sent.len() / 4, "{copied} bytes");
+        assert_eq!(reader.only().unwrap().decode::<PutRequest>().unwrap().bytes, put.encoded_len());
     }
 
     #[test]
