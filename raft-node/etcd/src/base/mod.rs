@@ -4,6 +4,7 @@
 pub(crate) mod blocking;
 pub(crate) mod budget;
 pub(crate) mod errors;
+pub(crate) mod gate;
 pub mod settings;
 pub(crate) mod token;
 pub mod url;

@@ -29,6 +29,7 @@ use super::sockets::{Accepted, Opened, Stream};
 use super::tls::{Tls, TlsRefusal};
 use crate::api::Client;
 use crate::base::budget::Budget;
+use crate::base::gate::gated;
 use crate::routes;
 use crate::rpc::body::RequestBody;
 
@@ -117,6 +118,13 @@ fn with_body(request: Request<Incoming>, read_ahead: &Arc<Budget>, executor: &Ex
     })
 }
 
+/// Why the node ends a connection.
+enum Interruption {
+    Unread,
+    PiledUp,
+    Stopping,
+}
+
 async fn serve_http(client: Client, stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static, executor: Executor) {
     let client = Arc::new(client);
     let (api, buffered) = (client.api.clone(), client.buffered.clone());
@@ -148,16 +156,33 @@ async fn serve_http(client: Client, stream: impl AsyncRead + AsyncWrite + Unpin 
         http.http2().keep_alive_interval(keep_alive.interval).keep_alive_timeout(keep_alive.timeout);
     }
     let mut connection = pin!(http.serve_connection(TokioIo::new(AnyAuthority::new(stream)), service));
-    // Errors are the client's: it is gone, or does not speak HTTP.
-    tokio::select! {
+    let interruption = async {
+        tokio::select! {
+            () = buffered.is_stuck(STUCK_AFTER) => Interruption::Unread,
+            () = read_ahead.is_stuck(STUCK_AFTER) => Interruption::PiledUp,
+            () = api.stopping() => Interruption::Stopping,
+        }
+    };
+    let interruption = tokio::select! {
+        biased;
+        interruption = gated(Box::pin(interruption)) => interruption,
+        // Errors are the client's: it is gone, or does not speak HTTP.
         _ = &mut connection => return,
-        () = buffered.is_stuck(STUCK_AFTER) => {
-            return tracing::warn!(bytes = buffered.used(), "closing a connection of the etcd API: its client does not read");
+    };
+    match interruption {
+        Interruption::Unread => {
+            return tracing::warn!(
+                bytes = buffered.used(),
+                "closing a connection of the etcd API: its client does not read"
+            );
         }
-        () = Box::pin(read_ahead.is_stuck(STUCK_AFTER)) => {
-            return tracing::warn!(bytes = read_ahead.used(), "closing a connection of the etcd API: its requests pile up");
+        Interruption::PiledUp => {
+            return tracing::warn!(
+                bytes = read_ahead.used(),
+                "closing a connection of the etcd API: its requests pile up"
+            );
         }
-        () = api.stopping() => connection.as_mut().graceful_shutdown(),
+        Interruption::Stopping => connection.as_mut().graceful_shutdown(),
     }
     // A client that does not read would keep its streams open for ever.
     let _ = timeout(LEAVE_WITHIN + 2 * api.node.election_timeout, connection).await;

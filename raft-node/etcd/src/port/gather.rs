@@ -10,15 +10,16 @@ use std::future::poll_fn;
 use std::io;
 use std::pin::{Pin, pin};
 use std::sync::Arc;
-use std::task::{Context, Poll, ready};
+use std::task::{Context, Poll, Waker, ready};
 
-use bytes::{Buf as _, BytesMut};
 use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
+use crate::rpc::spare::{PIECE_BYTES, SPARE};
+
 /// Most bytes that are gathered.
-const MOST: usize = 64 << 10;
-/// Most memory that an idle connection keeps for them.
+const MOST: usize = PIECE_BYTES;
+/// Most memory that an idle connection keeps for them. For more, it borrows a spare piece.
 const KEPT: usize = 4 << 10;
 /// A connection reads no more in a turn once it has read so many bytes.
 const READ_IN_TURN: usize = 64 << 10;
@@ -30,35 +31,59 @@ pub struct Flusher<S>(Arc<Mutex<Shared<S>>>);
 
 struct Shared<S> {
     stream: S,
-    unsent: BytesMut,
-    /// Bytes that were written since the stream was last flushed.
-    unflushed: usize,
+    /// The first `sent` bytes have left already.
+    gathered: Vec<u8>,
+    sent: usize,
+    /// The waker of the last write. A stream wakes only the last waker that it has got, so the flusher uses this one too.
+    writer: Waker,
+    /// Whether bytes were written since the stream was last flushed.
+    needs_flush: bool,
     /// Bytes that were read in this turn.
     read: usize,
 }
 
 pub fn gather<S>(stream: S) -> (Gathered<S>, Flusher<S>) {
-    let shared = Arc::new(Mutex::new(Shared { stream, unsent: BytesMut::new(), unflushed: 0, read: 0 }));
+    let writer = Waker::noop().clone();
+    let shared = Shared { stream, gathered: Vec::new(), sent: 0, writer, needs_flush: false, read: 0 };
+    let shared = Arc::new(Mutex::new(shared));
     (Gathered(shared.clone()), Flusher(shared))
 }
 
 impl<S: AsyncWrite + Unpin> Shared<S> {
-    fn poll_send(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        while !self.unsent.is_empty() {
-            match ready!(Pin::new(&mut self.stream).poll_write(context, &self.unsent))? {
+    /// Takes as much of the `part` as fits.
+    fn push(&mut self, part: &[u8]) -> usize {
+        let part = &part[..part.len().min(MOST - self.gathered.len())];
+        let length = self.gathered.len() + part.len();
+        if length > self.gathered.capacity() {
+            let mut larger =
+                if length > KEPT { SPARE.take(MOST) } else { Vec::with_capacity(length.next_power_of_two()) };
+            larger.extend_from_slice(&self.gathered);
+            self.gathered = larger;
+        }
+        self.gathered.extend_from_slice(part);
+        part.len()
+    }
+
+    fn poll_send(&mut self) -> Poll<io::Result<()>> {
+        let mut context = Context::from_waker(&self.writer);
+        while self.sent < self.gathered.len() {
+            match ready!(Pin::new(&mut self.stream).poll_write(&mut context, &self.gathered[self.sent..]))? {
                 0 => return Poll::Ready(Err(io::ErrorKind::WriteZero.into())),
-                sent => self.unsent.advance(sent),
+                sent => self.sent += sent,
             }
         }
+        self.gathered.clear();
+        self.sent = 0;
         Poll::Ready(Ok(()))
     }
 
-    fn poll_flush(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        if self.unflushed > 0 {
-            ready!(self.poll_send(context))?;
-            ready!(Pin::new(&mut self.stream).poll_flush(context))?;
-            if std::mem::take(&mut self.unflushed) > KEPT {
-                self.unsent = BytesMut::new();
+    fn poll_flush(&mut self) -> Poll<io::Result<()>> {
+        if self.needs_flush {
+            ready!(self.poll_send())?;
+            ready!(Pin::new(&mut self.stream).poll_flush(&mut Context::from_waker(&self.writer)))?;
+            self.needs_flush = false;
+            if self.gathered.capacity() > KEPT {
+                SPARE.give_back(std::mem::take(&mut self.gathered));
             }
         }
         Poll::Ready(Ok(()))
@@ -74,7 +99,7 @@ impl<S: AsyncWrite + Unpin> Flusher<S> {
             let mut shared = self.0.lock();
             shared.read = 0;
             // A connection that has ended well has shut its stream down, which sends all.
-            match (outcome, shared.poll_flush(context)) {
+            match (outcome, shared.poll_flush()) {
                 (Poll::Pending, Poll::Ready(Err(error))) => Poll::Ready(Err(error)),
                 (outcome, _) => outcome.map(Ok),
             }
@@ -108,16 +133,12 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for Gathered<S> {
         parts: &[io::IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
         let mut shared = self.0.lock();
-        if shared.unsent.len() >= MOST {
-            ready!(shared.poll_send(context))?;
+        shared.writer.clone_from(context.waker());
+        if shared.gathered.len() >= MOST {
+            ready!(shared.poll_send())?;
         }
-        let before = shared.unsent.len();
-        for part in parts {
-            let taken = part.len().min(MOST - shared.unsent.len());
-            shared.unsent.extend_from_slice(&part[..taken]);
-        }
-        let written = shared.unsent.len() - before;
-        shared.unflushed += written;
+        let written = parts.iter().map(|part| shared.push(part)).sum();
+        shared.needs_flush = true;
         Poll::Ready(Ok(written))
     }
 
@@ -131,7 +152,8 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for Gathered<S> {
 
     fn poll_shutdown(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         let mut shared = self.0.lock();
-        ready!(shared.poll_flush(context))?;
+        shared.writer.clone_from(context.waker());
+        ready!(shared.poll_flush())?;
         Pin::new(&mut shared.stream).poll_shutdown(context)
     }
 }
@@ -142,6 +164,7 @@ mod tests {
     use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, duplex};
 
     use super::*;
+    use crate::base::gate::gated;
 
     #[tokio::test]
     async fn writes_are_sent_when_the_connection_waits_and_not_before() {
@@ -178,11 +201,11 @@ mod tests {
         let (near, mut far) = duplex(100);
         let (mut stream, flusher) = gather(near);
         let sent: Vec<_> = (0..5 * MOST).map(|at| (at % 251) as u8).collect();
-        let mut writing = pin!(flusher.run(async {
+        let mut writing = pin!(flusher.run(gated(async {
             stream.write_all(&sent).await.unwrap();
             stream.shutdown().await.unwrap();
-        }));
-        assert!(writing.as_mut().now_or_never().is_none() && flusher.0.lock().unsent.len() <= MOST);
+        })));
+        assert!(writing.as_mut().now_or_never().is_none() && flusher.0.lock().gathered.len() <= MOST);
         let mut received = Vec::new();
         let (written, read) = tokio::join!(writing, far.read_to_end(&mut received));
         assert!(written.is_ok() && read.is_ok() && received == sent);

@@ -5,7 +5,7 @@ pub(crate) mod body;
 pub(crate) mod format;
 mod join;
 mod json;
-mod spare;
+pub(crate) mod spare;
 
 pub(crate) mod reply;
 pub(crate) mod request;

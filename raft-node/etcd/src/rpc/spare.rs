@@ -1,4 +1,4 @@
-//! Memory for the pieces of lists, which is used again once a piece has been sent.
+//! Memory for the pieces of lists and for the writes of connections, which is used again once a piece has been sent.
 //!
 //! The allocator would give the memory of a long list back to the kernel, or keep it for the one thread that has read the
 //! list. Either way the next list would get fresh pages, which cost more than filling them does.
@@ -6,13 +6,13 @@
 use parking_lot::Mutex;
 
 /// Size of a piece, unless a key needs more.
-pub(super) const PIECE_BYTES: usize = 64 << 10;
+pub(crate) const PIECE_BYTES: usize = 64 << 10;
 /// Most pieces that wait for their next use: 16 MiB.
 const MOST_SPARE: usize = 256;
 
-pub(super) static SPARE: Spare = Spare::new();
+pub(crate) static SPARE: Spare = Spare::new();
 
-pub(super) struct Spare(Mutex<Vec<Vec<u8>>>);
+pub(crate) struct Spare(Mutex<Vec<Vec<u8>>>);
 
 impl Spare {
     const fn new() -> Self {
@@ -20,13 +20,13 @@ impl Spare {
     }
 
     /// An empty piece that takes so many bytes without growing.
-    pub(super) fn take(&self, bytes: usize) -> Vec<u8> {
+    pub(crate) fn take(&self, bytes: usize) -> Vec<u8> {
         let spare = if bytes <= PIECE_BYTES { self.0.lock().pop() } else { None };
         spare.unwrap_or_else(|| Vec::with_capacity(bytes.max(PIECE_BYTES)))
     }
 
     /// Keeps the memory of any bytes that are no longer needed, if it has the size of a piece.
-    pub(super) fn give_back(&self, mut bytes: Vec<u8>) {
+    pub(crate) fn give_back(&self, mut bytes: Vec<u8>) {
         if bytes.capacity() != PIECE_BYTES {
             return;
         }
