@@ -243,23 +243,23 @@ impl Client {
     }
 
     #[expect(clippy::unnecessary_wraps, reason = "that is the type of the field in every response")]
-    fn header_with(&self, revision: i64, raft_term: u64) -> Option<ResponseHeader> {
-        let Progress { cluster_id, phase, .. } = self.kv_service().progress();
+    fn header_with(&self, revision: i64, raft_term: Option<u64>) -> Option<ResponseHeader> {
+        let Progress { cluster_id, phase, term, .. } = self.kv_service().progress();
         Some(ResponseHeader {
             // Before history is on, the id may yet be chosen.
             cluster_id: cluster_id.unwrap_or(if phase == Phase::On { self.api.id_by_name } else { 0 }),
             member_id: self.kv_service().raft().id().0,
             revision,
-            raft_term,
+            raft_term: raft_term.unwrap_or(term),
         })
     }
 
     pub(super) fn header_of<T>(&self, done: &Done<T>) -> Option<ResponseHeader> {
-        self.header_with(done.revision, done.term)
+        self.header_with(done.revision, Some(done.term))
     }
 
     pub(super) fn header_at(&self, revision: i64) -> Option<ResponseHeader> {
-        self.header_with(revision, self.kv_service().progress().term)
+        self.header_with(revision, None)
     }
 
     /// With what this node has applied.

@@ -29,7 +29,7 @@ use super::base::{VERSION, token};
 use super::metrics::grpc::UNARY;
 use super::rpc::body::RequestBody;
 use super::rpc::call::{Call, Stage};
-use super::rpc::format::{Format, Message, Response, document};
+use super::rpc::format::{Format, Message, Response, Streamed, document};
 use super::rpc::reply::{Reply, Unsent};
 use super::rpc::request::Compression;
 use super::services::health::health_document;
@@ -267,7 +267,7 @@ async fn stream<Q: Message, R: Message>(
     Ok(Arc::new(call).responses(messages))
 }
 
-async fn both_streams<Q: Message, R: Message>(
+async fn both_streams<Q: Message, R: Streamed>(
     mut call: Call,
     body: RequestBody,
     handler: fn(Arc<Client>, Messages<Q>, Protection) -> Messages<R>,

@@ -1,14 +1,18 @@
 //! The watchers of one stream, and their way between synced and unsynced.
 
 use std::collections::HashMap;
+use std::future::poll_fn;
+use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
+use std::task::{Context, Poll, ready};
 
 use bytes::Bytes;
 use raft_node_kv::commands::{Change, Failure, KeyRange};
 use raft_node_kv::service::Error;
 use tokio::sync::mpsc;
+use tokio::time::{Sleep, sleep};
 
 use super::synced::{self, Mark, Queue};
 use super::unsynced::{self, Backlog};
@@ -32,6 +36,8 @@ pub(crate) struct Subscription {
     /// Whether the last delivery came from the backlog, which so gets room again.
     has_taken_backlog: bool,
     buffered: Arc<Budget>,
+    /// There while too much is buffered.
+    pause: Option<Pin<Box<Sleep>>>,
     marks: u64,
 }
 
@@ -60,7 +66,18 @@ impl Subscription {
         let (items, read) = mpsc::unbounded_channel();
         let backlog = Arc::new(Backlog { items, budget: buffered.part(QUEUE_BYTES), buffered: buffered.clone() });
         let watchers = HashMap::new();
-        Subscription { hub, watchers, queue, queued, backlog, read, has_taken_backlog: false, buffered, marks: 0 }
+        Subscription {
+            hub,
+            watchers,
+            queue,
+            queued,
+            backlog,
+            read,
+            has_taken_backlog: false,
+            buffered,
+            pause: None,
+            marks: 0,
+        }
     }
 
     /// Watches keys from a revision on. Changes may have what they have replaced even if that is not asked for.
@@ -128,24 +145,41 @@ impl Subscription {
     }
 
     /// Nothing is lost if this is dropped before it is ready.
-    ///
-    /// While too much is buffered it delivers only what was read from history. That counts as buffered already, and may be
-    /// the very cause.
     pub(crate) async fn next(&mut self) -> Result<Delivery, Error> {
+        poll_fn(|context| self.poll_next(context)).await
+    }
+
+    pub(crate) fn poll_next(&mut self, context: &mut Context<'_>) -> Poll<Result<Delivery, Error>> {
         loop {
-            if std::mem::take(&mut self.has_taken_backlog) {
+            // The backlog and the queue take turns.
+            let queue_is_next = std::mem::take(&mut self.has_taken_backlog);
+            if queue_is_next {
                 self.hub.unsynced_changed.notify_one();
             }
-            let must_wait = self.buffered.is_exhausted();
-            let delivery = tokio::select! {
-                () = async { tokio::time::sleep(PAUSE).await }, if must_wait => None,
-                Some(item) = self.queued.recv(), if !must_wait => self.take_queued(item),
-                Some((token, item)) = self.read.recv() => self.take_read(token, item)?,
+            let delivery = if queue_is_next && let Poll::Ready(item) = self.poll_queued(context) {
+                self.take_queued(item)
+            } else if let Poll::Ready(Some((token, item))) = self.read.poll_recv(context) {
+                self.take_read(token, item)?
+            } else {
+                let item = ready!(self.poll_queued(context));
+                self.take_queued(item)
             };
             if let Some(delivery) = delivery {
-                return Ok(delivery);
+                return Poll::Ready(Ok(delivery));
             }
         }
+    }
+
+    /// Waits while too much is buffered. What was read from history does not: it counts as buffered already, and may be the
+    /// very cause.
+    fn poll_queued(&mut self, context: &mut Context<'_>) -> Poll<synced::SyncedItem> {
+        while self.buffered.is_exhausted() {
+            ready!(self.pause.get_or_insert_with(|| Box::pin(sleep(PAUSE))).as_mut().poll(context));
+            self.pause = None;
+        }
+        self.pause = None;
+        // The channel stays open, since `queue` has a sender.
+        ready!(self.queued.poll_recv(context)).map_or(Poll::Pending, Poll::Ready)
     }
 
     fn take_queued(&mut self, item: synced::SyncedItem) -> Option<Delivery> {

@@ -1,28 +1,26 @@
 //! One call: how its requests are awaited, and how long its responses go on.
 
 mod record;
+mod responses;
 mod stage;
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::stream::{self, Stream, StreamExt as _};
-use hyper::body::Frame;
+use futures_util::stream::{self, StreamExt as _};
 use parking_lot::Mutex;
 use raft_net::ports::CLIENT_TIMEOUT;
 use raft_node_kv::auth::Need;
 use raft_node_kv::service::Error;
-use raft_node_runtime::request_log::Summary;
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::timeout;
 use tonic::Code;
 
 use self::record::Record;
+use self::responses::Responses;
 pub(crate) use self::stage::Stage;
 use super::body::RequestBody;
-use super::format::{Format, Message, Response};
-use super::join::joined;
-use super::reply;
+use super::format::{Format, Message, Response, Streamed};
 use super::reply::{Reply, Unsent};
 use super::request::{Compression, EncodedRequest, RequestReader};
 use crate::api::{Client, Messages, SMALL_BYTES};
@@ -208,60 +206,13 @@ impl Call {
 
     /// Sends messages until they end or fail, the node stops, the client loses its right, or the node has no leader that the
     /// client needs.
-    pub(crate) fn responses<T: Message>(self: Arc<Self>, messages: Messages<T>) -> Response {
-        let (format, client, needs_leader) = (self.format, self.client.clone(), self.needs_leader);
-        let need = self.need.clone();
-        let ended = Box::pin(async move {
-            tokio::select! {
-                () = client.api.stopping() => Error::Stopped,
-                () = leaderless(&client), if needs_leader => Error::NoLeader,
-                failure = client.loses(need.as_slice()), if need.is_some() => failure.into(),
-            }
-        });
-        let frames = stream::unfold(Some((self.clone(), messages, ended)), move |state| async move {
-            let (call, mut messages, mut ended) = state?;
-            let next = tokio::select! {
-                biased;
-                error = &mut ended => Err(error.into()),
-                next = messages.next() => next.unwrap_or_else(|| Err(Status::new(Code::Ok, ""))),
-            };
-            let encoded = match next {
-                Ok(message) => reply::streamed(&call.client, format, message).await.map_err(Status::from),
-                Err(status) => Err(status),
-            };
-            match encoded {
-                Ok(bytes) => Some((Frame::data(bytes), Some((call, messages, ended)))),
-                Err(status) => {
-                    call.client.audit_denial(&status, || Summary::of(call.method));
-                    call.started.as_ref().inspect(|started| started.end_with(status.code()));
-                    Some((format.end(&status)?, None))
-                }
-            }
-        });
-        match format {
-            Format::Grpc => format.respond(self.marking_held_back(joined(frames))),
-            // Clients of the gateway take each chunk for one message.
-            Format::Json => format.respond(self.marking_held_back(frames)),
-        }
+    pub(crate) fn responses(self: Arc<Self>, messages: Messages<impl Streamed>) -> Response {
+        self.format.respond(Responses::new(self, messages))
     }
 
     /// Whether this call keeps its connection from being displaced.
     fn is_serving(&self) -> bool {
         self.protection.as_ref().map_or_else(|| self.stage.lock().is_serving(), Protection::is_set)
-    }
-
-    /// Reports the stream as held back from each of its `frames` until the next one is asked for.
-    fn marking_held_back<S: Stream>(self: Arc<Self>, frames: S) -> impl Stream<Item = S::Item> {
-        let mut frames = Box::pin(frames);
-        let mut held_back = None;
-        stream::poll_fn(move |context| {
-            held_back.take();
-            let next = frames.poll_next_unpin(context);
-            if next.is_ready() && self.is_serving() {
-                held_back = Some(self.client.activity.held_back());
-            }
-            next
-        })
     }
 }
 

@@ -26,6 +26,33 @@ pub(crate) trait Message: prost::Message + Default + Serialize + DeserializeOwne
 
 impl<T: prost::Message + Default + Serialize + DeserializeOwned + 'static> Message for T {}
 
+/// A message in a stream of responses.
+pub(crate) trait Streamed: Send + 'static {
+    /// Its bytes in protobuf.
+    fn length(&self) -> usize;
+
+    /// Encodes it, with what separates it from the next one.
+    fn append_to(&self, bytes: &mut Vec<u8>, format: Format, length: usize);
+}
+
+impl<T: Message> Streamed for T {
+    fn length(&self) -> usize {
+        self.encoded_len()
+    }
+
+    fn append_to(&self, bytes: &mut Vec<u8>, format: Format, length: usize) {
+        match format {
+            Format::Grpc => put_message(bytes, self, length),
+            Format::Json => {
+                bytes.extend_from_slice(br#"{"result":"#);
+                // Only a value that its enum does not have could fail.
+                let _ = serde_json::to_writer(&mut *bytes, self);
+                bytes.extend_from_slice(b"}\n");
+            }
+        }
+    }
+}
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Format {
     Grpc,
@@ -45,6 +72,12 @@ pub(crate) fn document(status: StatusCode, text: Bytes) -> Response {
 pub(crate) fn put_prefix(bytes: &mut Vec<u8>, length: usize) {
     bytes.put_u8(0);
     bytes.put_u32(length as u32);
+}
+
+fn put_message(bytes: &mut Vec<u8>, message: &impl Message, length: usize) {
+    bytes.reserve(PREFIX + length);
+    put_prefix(bytes, length);
+    message.encode_raw(bytes);
 }
 
 fn add_status(headers: &mut HeaderMap, status: &Status) {
@@ -99,27 +132,13 @@ impl Format {
     pub(crate) fn encode(self, message: &impl Message, length: usize) -> Vec<u8> {
         match self {
             Format::Grpc => {
-                let mut bytes = Vec::with_capacity(PREFIX + length);
-                put_prefix(&mut bytes, length);
-                // A vector grows, so there is always room.
-                let _ = message.encode(&mut bytes);
+                let mut bytes = Vec::new();
+                put_message(&mut bytes, message, length);
                 bytes
             }
             // Only a value that its enum does not have could fail.
             Format::Json => serde_json::to_vec(message).unwrap_or_default(),
         }
-    }
-
-    /// Like [`encode`](Self::encode), for a message in a stream.
-    pub(crate) fn encode_streamed(self, message: &impl Message, length: usize) -> Vec<u8> {
-        if self == Format::Grpc {
-            return self.encode(message, length);
-        }
-        let mut text = br#"{"result":"#.to_vec();
-        // Only a value that its enum does not have could fail.
-        let _ = serde_json::to_writer(&mut text, message);
-        text.extend_from_slice(b"}\n");
-        text
     }
 
     /// The last frame of a stream, if it needs one.

@@ -3,12 +3,15 @@
 // Each module imports only those above it.
 pub(crate) mod body;
 pub(crate) mod format;
-mod join;
 mod json;
+mod keys;
 pub(crate) mod spare;
 
+pub(crate) mod events;
 pub(crate) mod reply;
 pub(crate) mod request;
+
+mod frames;
 
 pub(crate) mod call;
 pub(crate) mod list;

@@ -145,18 +145,6 @@ pub(super) fn forced(budget: &Arc<Budget>, bytes: Vec<u8>) -> Bytes {
     Bytes::from_owner(Charged(bytes, charge))
 }
 
-/// Encodes a message of a stream. The stream's source has waited for memory already.
-pub(crate) async fn streamed(client: &Client, format: Format, message: impl Message) -> Result<Bytes, Error> {
-    let length = message.encoded_len();
-    let is_large = length > LARGE_BYTES;
-    let charge = is_large.then(|| client.buffered.force(length));
-    let bytes = blocking::run(is_large, move || {
-        let _charge = charge;
-        format.encode_streamed(&message, length)
-    });
-    Ok(forced(&client.buffered, bytes.await?))
-}
-
 /// What a call with one response returns.
 pub(crate) trait Reply: Send + 'static {
     /// Its bytes in protobuf.

@@ -1,17 +1,17 @@
 //! The service Watch. A stream does nothing while its client does not read.
 
 use std::collections::{HashMap, VecDeque};
+use std::future::poll_fn;
+use std::pin::Pin;
 use std::sync::Arc;
+use std::task::{Context, Poll};
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::stream::{self, StreamExt as _};
-use prost::Message as _;
+use futures_util::stream::{self, BoxStream, StreamExt as _};
 use raft_node_etcd_proto::etcdserverpb::watch_create_request::FilterType;
 use raft_node_etcd_proto::etcdserverpb::watch_request::RequestUnion;
 use raft_node_etcd_proto::etcdserverpb::{WatchCreateRequest, WatchRequest, WatchResponse};
-use raft_node_etcd_proto::mvccpb::Event;
-use raft_node_etcd_proto::mvccpb::event::EventType;
 use raft_node_kv::MAX_KEY_BYTES;
 use raft_node_kv::auth::{Auth, KeyAccess, Need};
 use raft_node_kv::commands::{AuthFailure, Change, Failure, KeyRange};
@@ -22,10 +22,11 @@ use tokio::time::{Instant, Sleep, sleep};
 
 use crate::api::{Client, Messages};
 use crate::base::budget::Charge;
-use crate::base::convert::key_value;
 use crate::base::errors::Status;
+use crate::base::gate::Gate;
 use crate::base::streams::Protection;
 use crate::hub::{Delivery, Mark, Subscription, WatcherId};
+use crate::rpc::events::{Event, WatchReply};
 
 /// Stands for no watcher, or for all of a stream.
 const NO_ID: i64 = -1;
@@ -49,8 +50,11 @@ struct Watcher {
 
 struct Watch {
     client: Arc<Client>,
-    /// `None` once the client has closed its half. The watchers go on.
-    requests: Option<Messages<WatchRequest>>,
+    controls: Controls,
+    /// Stands before the `controls`, which have news far less often than the subscription.
+    gate: Gate,
+    /// The controls and the subscription take turns.
+    subscription_is_next: bool,
     /// Set while there is a watcher, or a request in progress.
     protection: Protection,
     subscription: Subscription,
@@ -59,28 +63,72 @@ struct Watch {
     /// Has changed if the watchers must be checked again.
     auth: Receiver<Arc<Auth>>,
     next_id: i64,
-    ready: VecDeque<WatchResponse>,
+    ready: VecDeque<WatchReply>,
     /// Counts the events in `ready`.
     charge: Option<Charge>,
     /// The revision that a request for progress waits for, and the next pause.
     asked: Option<(i64, Duration)>,
     notify_at: Instant,
+}
+
+/// What a stream waits for, besides its subscription.
+struct Controls {
+    /// `None` once the client has closed its half. The watchers go on.
+    requests: Option<Messages<WatchRequest>>,
+    /// Has an item when users or roles have changed.
+    auth_changes: BoxStream<'static, ()>,
     /// When the subscription is to get a mark, unless one is under way.
-    timer: std::pin::Pin<Box<Sleep>>,
+    timer: Pin<Box<Sleep>>,
     is_marked: bool,
+}
+
+enum Input {
+    Delivery(Result<Delivery, Error>),
+    /// Boxed, since deliveries are more frequent and need less.
+    Request(Box<Result<WatchRequest, Status>>),
+    AuthChanged,
+    MarkIsDue,
+}
+
+impl Controls {
+    fn poll(&mut self, context: &mut Context<'_>) -> Poll<Input> {
+        if self.auth_changes.poll_next_unpin(context) == Poll::Ready(Some(())) {
+            return Poll::Ready(Input::AuthChanged);
+        }
+        if !self.is_marked && self.timer.as_mut().poll(context).is_ready() {
+            return Poll::Ready(Input::MarkIsDue);
+        }
+        match self.requests.as_mut().map(|requests| requests.poll_next_unpin(context)) {
+            Some(Poll::Ready(Some(request))) => return Poll::Ready(Input::Request(Box::new(request))),
+            Some(Poll::Ready(None)) => self.requests = None,
+            Some(Poll::Pending) | None => {}
+        }
+        Poll::Pending
+    }
 }
 
 pub(crate) fn watch(
     client: Arc<Client>,
     requests: Messages<WatchRequest>,
     protection: Protection,
-) -> Messages<WatchResponse> {
+) -> Messages<WatchReply> {
     let interval = client.api.progress_interval;
+    let auth = client.kv_service().store().auth_changes();
+    let auth_changes =
+        stream::unfold(auth.clone(), |mut auth| async { auth.changed().await.ok().map(|()| ((), auth)) });
+    let controls = Controls {
+        requests: Some(requests),
+        auth_changes: auth_changes.fuse().boxed(),
+        timer: Box::pin(sleep(interval)),
+        is_marked: false,
+    };
     let watch = Watch {
         subscription: client.subscription(),
-        auth: client.kv_service().store().auth_changes(),
+        auth,
         client,
-        requests: Some(requests),
+        controls,
+        gate: Gate::new(),
+        subscription_is_next: false,
         protection,
         watchers: HashMap::new(),
         tokens: HashMap::new(),
@@ -89,8 +137,6 @@ pub(crate) fn watch(
         charge: None,
         asked: None,
         notify_at: Instant::now() + interval,
-        timer: Box::pin(sleep(interval)),
-        is_marked: false,
     };
     // Boxed, or it would be moved for each response.
     stream::try_unfold(Box::new(watch), |mut watch| async move { Ok(Some((watch.next().await?, watch))) }).boxed()
@@ -103,7 +149,7 @@ fn cancel_reason(failure: AuthFailure) -> String {
 }
 
 impl Watch {
-    async fn next(&mut self) -> Result<WatchResponse, Status> {
+    async fn next(&mut self) -> Result<WatchReply, Status> {
         loop {
             self.protection.set(!self.watchers.is_empty());
             if let Some(response) = self.ready.pop_front() {
@@ -111,37 +157,54 @@ impl Watch {
                 return Ok(response);
             }
             self.charge = None;
-            let Watch { requests, subscription, timer, auth, .. } = self;
-            let has_requests = requests.is_some();
-            tokio::select! {
-                request = async { requests.as_mut()?.next().await }, if has_requests => match request {
-                    Some(request) => self.handle(request?).await?,
-                    None => self.requests = None,
-                },
-                delivery = subscription.next() => match delivery? {
-                    Delivery::Changes(token, changes, charge) => {
-                        self.charge = Some(charge);
-                        if self.auth.has_changed().unwrap_or(true) {
-                            self.check_rights();
-                        }
-                        self.send_events(token, &changes);
-                    }
-                    Delivery::Compacted(token) => {
-                        if let Some(id) = self.forget(token) {
-                            self.send_compacted(id);
-                        }
-                    }
-                    Delivery::TooLarge(token, revision) => {
-                        if let Some(id) = self.forget(token) {
-                            self.send_too_large(id, revision);
-                        }
-                    }
-                    Delivery::Mark(mark) => self.send_progress(mark),
-                },
-                Ok(()) = auth.changed() => self.check_rights(),
-                () = timer, if !self.is_marked => self.mark(),
+            match poll_fn(|context| self.poll_input(context)).await {
+                Input::Delivery(delivery) => self.deliver(delivery?),
+                // Boxed, or its state would be moved for each response.
+                Input::Request(request) => Box::pin(self.handle((*request)?)).await?,
+                Input::AuthChanged => self.check_rights(),
+                Input::MarkIsDue => self.mark(),
             }
         }
+    }
+
+    fn poll_input(&mut self, context: &mut Context<'_>) -> Poll<Input> {
+        if std::mem::take(&mut self.subscription_is_next)
+            && let Poll::Ready(delivery) = self.subscription.poll_next(context)
+        {
+            return Poll::Ready(Input::Delivery(delivery));
+        }
+        if let Poll::Ready(input) = self.gate.poll(context, |context| self.controls.poll(context)) {
+            self.subscription_is_next = true;
+            return Poll::Ready(input);
+        }
+        self.subscription.poll_next(context).map(Input::Delivery)
+    }
+
+    fn deliver(&mut self, delivery: Delivery) {
+        match delivery {
+            Delivery::Changes(token, changes, charge) => {
+                self.charge = Some(charge);
+                if self.auth.has_changed().unwrap_or(true) {
+                    self.check_rights();
+                }
+                self.send_events(token, changes);
+            }
+            Delivery::Compacted(token) => {
+                if let Some(id) = self.forget(token) {
+                    self.send_compacted(id);
+                }
+            }
+            Delivery::TooLarge(token, revision) => {
+                if let Some(id) = self.forget(token) {
+                    self.send_too_large(id, revision);
+                }
+            }
+            Delivery::Mark(mark) => self.send_progress(mark),
+        }
+    }
+
+    fn send(&mut self, response: WatchResponse) {
+        self.ready.push_back(response.into());
     }
 
     async fn handle(&mut self, request: WatchRequest) -> Result<(), Status> {
@@ -151,7 +214,7 @@ impl Watch {
             Some(RequestUnion::CancelRequest(request)) => {
                 if let Some(watch_id) = self.tokens.get(&request.watch_id).copied().and_then(|token| self.forget(token))
                 {
-                    self.ready.push_back(WatchResponse { canceled: true, ..self.response(watch_id) });
+                    self.send(WatchResponse { canceled: true, ..self.response(watch_id) });
                 }
             }
             Some(RequestUnion::ProgressRequest(_)) => {
@@ -206,12 +269,12 @@ impl Watch {
         let token = match added {
             Ok(token) => token,
             Err(cancel_reason) => {
-                self.ready.push_back(WatchResponse { watch_id: NO_ID, canceled: true, cancel_reason, ..created });
+                self.send(WatchResponse { watch_id: NO_ID, canceled: true, cancel_reason, ..created });
                 return Ok(());
             }
         };
         let id = if request.watch_id == 0 { self.new_id() } else { request.watch_id };
-        self.ready.push_back(WatchResponse { watch_id: id, ..created });
+        self.send(WatchResponse { watch_id: id, ..created });
         let Some(token) = token else {
             self.send_compacted(id);
             return Ok(());
@@ -252,7 +315,7 @@ impl Watch {
             if let Some(id) = self.forget(token) {
                 // No revision, behind which a client might resume.
                 let (header, cancel_reason) = (self.client.header_at(0), cancel_reason(failure));
-                self.ready.push_back(WatchResponse { header, canceled: true, cancel_reason, ..self.response(id) });
+                self.send(WatchResponse { header, canceled: true, cancel_reason, ..self.response(id) });
             }
         }
     }
@@ -281,12 +344,12 @@ impl Watch {
         let compact_revision = self.client.kv_service().progress().compacted;
         // No revision, behind which a client might resume.
         let header = self.client.header_at(0);
-        self.ready.push_back(WatchResponse { header, canceled: true, compact_revision, ..self.response(id) });
+        self.send(WatchResponse { header, canceled: true, compact_revision, ..self.response(id) });
     }
 
     /// Clients know what to do after a compaction: they read the keys anew, and watch from a later revision.
     fn send_too_large(&mut self, id: i64, revision: i64) {
-        self.ready.push_back(WatchResponse {
+        self.send(WatchResponse {
             header: self.client.header_at(0),
             canceled: true,
             compact_revision: revision + 1,
@@ -295,35 +358,41 @@ impl Watch {
         });
     }
 
-    fn send_events(&mut self, token: WatcherId, changes: &[Arc<Change>]) {
+    fn send_events(&mut self, token: WatcherId, mut changes: Arc<[Arc<Change>]>) {
         let Some(watcher) = self.watchers.get_mut(&token) else { return };
-        let event = |change: &Arc<Change>| Event {
-            r#type: if change.is_delete() { EventType::Delete } else { EventType::Put }.into(),
-            kv: Some(key_value(change.current.clone())),
-            prev_kv: change.previous.as_ref().filter(|_| watcher.with_previous).cloned().map(key_value),
-        };
-        let wanted = || changes.iter().filter(|change| watcher.wants[usize::from(change.is_delete())]);
-        let Some(last) = wanted().next_back() else { return };
+        let is_wanted = |change: &&Arc<Change>| watcher.wants[usize::from(change.is_delete())];
+        if watcher.wants.contains(&false) {
+            changes = changes.iter().filter(is_wanted).cloned().collect();
+        }
+        let Some(last) = changes.last() else { return };
+        self.client.api.metrics.events.inc_by(changes.len() as u64);
+        watcher.is_quiet = false;
         // Not the current revision: some clients resume behind that of the header.
         let header = self.client.header_at(last.current.mod_revision);
-        let empty = || WatchResponse { header, watch_id: watcher.id, ..WatchResponse::default() };
-        let (mut response, mut bytes) = (empty(), 0);
-        for event in wanted().map(event) {
-            let size = if watcher.takes_fragments { event.encoded_len() } else { 0 };
-            if bytes > 0 && bytes + size > self.client.api.max_request_bytes {
-                self.ready.push_back(WatchResponse { fragment: true, ..std::mem::replace(&mut response, empty()) });
-                bytes = 0;
+        let reply = |changes, fragment| WatchReply {
+            response: WatchResponse { header, watch_id: watcher.id, fragment, ..WatchResponse::default() },
+            changes,
+            with_previous: watcher.with_previous,
+        };
+        // The first change that is in no fragment.
+        let mut first = 0;
+        if watcher.takes_fragments {
+            let mut bytes = 0;
+            for (position, change) in changes.iter().enumerate() {
+                let size = Event::new(change, watcher.with_previous).length();
+                if bytes > 0 && bytes + size > self.client.api.max_request_bytes {
+                    self.ready.push_back(reply(changes[first..position].into(), true));
+                    first = position;
+                    bytes = 0;
+                }
+                bytes += size;
             }
-            bytes += size;
-            response.events.push(event);
         }
-        self.client.api.metrics.events.inc_by(wanted().count() as u64);
-        self.ready.push_back(response);
-        watcher.is_quiet = false;
+        self.ready.push_back(reply(if first == 0 { changes } else { changes[first..].into() }, false));
     }
 
     fn mark(&mut self) {
-        if !std::mem::replace(&mut self.is_marked, true) {
+        if !std::mem::replace(&mut self.controls.is_marked, true) {
             self.subscription.mark();
         }
     }
@@ -337,21 +406,22 @@ impl Watch {
             self.notify_at = now + self.client.api.progress_interval;
             for (token, watcher) in &mut self.watchers {
                 if std::mem::replace(&mut watcher.is_quiet, true) && watcher.wants_progress && has_reached(token) {
-                    self.ready.push_back(progress(watcher.id));
+                    self.ready.push_back(progress(watcher.id).into());
                 }
             }
         }
         let mut next = self.notify_at;
         match self.asked.take().filter(|_| !self.watchers.is_empty()) {
             Some((revision, _)) if mark.revision >= revision && self.watchers.keys().all(has_reached) => {
-                self.ready.push_back(progress(NO_ID));
+                self.ready.push_back(progress(NO_ID).into());
             }
             Some((revision, pause)) => {
                 (self.asked, next) = (Some((revision, (2 * pause).min(LONGEST_PAUSE))), now + pause);
             }
             None => {}
         }
-        self.timer.as_mut().reset(next);
-        self.is_marked = false;
+        self.controls.timer.as_mut().reset(next);
+        self.controls.is_marked = false;
+        self.gate.open();
     }
 }
