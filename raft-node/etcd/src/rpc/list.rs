@@ -3,15 +3,16 @@
 use bytes::Bytes;
 use futures_util::stream::{self, StreamExt as _};
 use hyper::body::Frame;
-use prost::{Message as _, encode_length_delimiter, length_delimiter_len};
+use prost::Message as _;
 use raft_node_etcd_proto::etcdserverpb::RangeResponse;
 use raft_node_etcd_proto::mvccpb;
 use raft_node_kv::commands::KeyValue;
 use raft_node_kv::service::Sink;
 use tonic::Code;
 
-use super::format::{Format, Response, put_prefix};
-use super::reply::{Reply, Unsent, forced};
+use super::format::{Format, PREFIX, Response, put_prefix};
+use super::keys::Key;
+use super::reply::{Reply, Unsent, check_size, forced};
 use super::spare::{PIECE_BYTES, SPARE};
 use crate::api::Client;
 use crate::base::budget::Charge;
@@ -23,9 +24,8 @@ const PIECES_AT_ONCE: usize = 4;
 /// Memory of the keys up to which a list in JSON is one document with a known length.
 const DOCUMENT_BYTES: usize = 256 << 10;
 
-/// The bytes with which the fields `RangeResponse.kvs` and `KeyValue.value` begin in protobuf.
-const KVS_TAG: u8 = 2 << 3 | 2;
-const VALUE_TAG: u8 = 5 << 3 | 2;
+/// The number of the field `RangeResponse.kvs`.
+const KVS: u32 = 2;
 
 /// Keys in protobuf. Each piece is a `RangeResponse` with only keys, and messages that follow each other are read as one.
 #[derive(Default)]
@@ -37,24 +37,10 @@ pub(crate) struct EncodedKeys {
 
 impl Sink for EncodedKeys {
     fn push(&mut self, item: KeyValue, value: &[u8]) {
-        let after = mvccpb::KeyValue { lease: item.lease, ..Default::default() };
-        let before = mvccpb::KeyValue { lease: 0, ..convert::key_value(item) };
-        let field_len = |length: usize| 1 + length_delimiter_len(length) + length;
-        let length =
-            before.encoded_len() + after.encoded_len() + if value.is_empty() { 0 } else { field_len(value.len()) };
-        let piece = self.piece_for(field_len(length));
-        // A vector grows, so no encoding can fail.
-        piece.push(KVS_TAG);
-        let _ = encode_length_delimiter(length, piece);
-        let _ = before.encode(piece);
-        if !value.is_empty() {
-            piece.push(VALUE_TAG);
-            let _ = encode_length_delimiter(value.len(), piece);
-            piece.extend_from_slice(value);
-        }
-        let _ = after.encode(piece);
+        let key = Key::with_value(&item, value);
+        key.put(KVS, self.piece_for(key.field_length()));
         self.keys += 1;
-        self.last_key = before.key;
+        self.last_key = item.key;
     }
 }
 
@@ -78,21 +64,80 @@ fn decode(piece: Vec<u8>) -> Vec<mvccpb::KeyValue> {
 }
 
 pub(crate) struct List {
-    /// Has the key if only one was asked for.
+    /// It has no keys.
     pub(crate) response: RangeResponse,
-    /// The keys of any other range.
-    pub(crate) encoded: EncodedKeys,
-    /// Counts these, unless they are few.
-    pub(crate) charge: Option<Charge>,
+    pub(crate) keys: Keys,
+}
+
+pub(crate) enum Keys {
+    /// Only this key was asked for.
+    One(Option<KeyValue>),
+    /// Those of any other range. The charge counts them, unless they are few.
+    Encoded(EncodedKeys, Option<Charge>),
+}
+
+/// A value that counts as buffered until it has been sent.
+struct ChargedValue {
+    value: Bytes,
+    _charge: Option<Charge>,
+}
+
+impl AsRef<[u8]> for ChargedValue {
+    fn as_ref(&self) -> &[u8] {
+        &self.value
+    }
+}
+
+/// What comes before so many bytes of keys in gRPC, and what comes after them.
+fn around_keys(response: &RangeResponse, keys_length: usize) -> (Vec<u8>, Vec<u8>) {
+    let head = RangeResponse { header: response.header, ..RangeResponse::default() };
+    let tail = RangeResponse { header: None, ..response.clone() };
+    let mut before = Vec::new();
+    put_prefix(&mut before, response.encoded_len() + keys_length);
+    head.encode_raw(&mut before);
+    (before, tail.encode_to_vec())
+}
+
+/// What comes before the value in a gRPC message with one key, and what comes after it.
+fn around_value(response: &RangeResponse, item: &KeyValue) -> (Vec<u8>, Vec<u8>) {
+    let key = Key::of(item);
+    let (mut before, tail) = around_keys(response, key.field_length());
+    key.put_before_value(KVS, &mut before);
+    let mut after = Vec::new();
+    key.put_after_value(&mut after);
+    after.extend(tail);
+    (before, after)
 }
 
 impl Reply for List {
     fn length(&self) -> usize {
-        self.response.encoded_len() + self.encoded.pieces.iter().map(Vec::len).sum::<usize>()
+        let keys = match &self.keys {
+            Keys::One(item) => item.as_ref().map_or(0, |item| Key::of(item).field_length()),
+            Keys::Encoded(encoded, _) => encoded.pieces.iter().map(Vec::len).sum(),
+        };
+        self.response.encoded_len() + keys
     }
 
     async fn into_response(self, client: &Client, format: Format) -> Result<Response, Unsent> {
-        let List { mut response, encoded: EncodedKeys { pieces, .. }, mut charge } = self;
+        let length = PREFIX + self.length();
+        let List { mut response, keys } = self;
+        let (pieces, mut charge) = match keys {
+            // A large value is sent from where it is.
+            Keys::One(Some(item)) if format == Format::Grpc && item.value.len() > PIECE_BYTES => {
+                check_size(client, length)?;
+                let (before, after) = around_value(&response, &item);
+                let value = Bytes::from_owner(ChargedValue { value: item.value, _charge: client.charge(length)? });
+                let frames = [before.into(), value, after.into()].map(Frame::data);
+                return Ok(
+                    format.respond(stream::iter(frames.into_iter().chain(format.end(&Status::new(Code::Ok, "")))))
+                );
+            }
+            Keys::One(item) => {
+                response.kvs = item.map(convert::key_value).into_iter().collect();
+                (Vec::new(), None)
+            }
+            Keys::Encoded(encoded, charge) => (encoded.pieces, charge),
+        };
         let is_short = charge.as_ref().is_none_or(|charge| charge.bytes() <= DOCUMENT_BYTES);
         if pieces.is_empty() || format == Format::Json && is_short {
             drop(charge);
@@ -137,14 +182,7 @@ impl ListChunks {
     /// The response lacks its keys, of which there must be one at least.
     fn new(format: Format, response: &RangeResponse, keys: Vec<Vec<u8>>) -> Self {
         let (before, after) = match format {
-            Format::Grpc => {
-                let head = RangeResponse { header: response.header, ..RangeResponse::default() };
-                let tail = RangeResponse { header: None, ..response.clone() };
-                let mut before = Vec::new();
-                put_prefix(&mut before, response.encoded_len() + keys.iter().map(Vec::len).sum::<usize>());
-                before.extend(head.encode_to_vec());
-                (before, tail.encode_to_vec())
-            }
+            Format::Grpc => around_keys(response, keys.iter().map(Vec::len).sum()),
             // The keys take the place of an empty one.
             Format::Json => {
                 let outline = RangeResponse { kvs: vec![mvccpb::KeyValue::default()], ..response.clone() };
@@ -186,6 +224,18 @@ mod tests {
     use raft_node_etcd_proto::etcdserverpb::ResponseHeader;
 
     use super::*;
+
+    #[test]
+    fn a_value_and_what_is_around_it_add_up_to_the_encoding() {
+        let item =
+            KeyValue { key: "k".into(), value: vec![7; 200].into(), version: 1, lease: 7, ..KeyValue::default() };
+        let header = Some(ResponseHeader { revision: 9, ..Default::default() });
+        let mut response = RangeResponse { header, count: 1, ..RangeResponse::default() };
+        let (before, after) = around_value(&response, &item);
+        let sent = [&before[..], &item.value, &after].concat();
+        response.kvs.push(convert::key_value(item));
+        assert_eq!(sent, Format::Grpc.encode(&response, response.encoded_len()));
+    }
 
     #[test]
     fn the_pieces_of_a_list_add_up_to_its_encoding() {

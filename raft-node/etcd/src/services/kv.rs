@@ -9,14 +9,16 @@ use raft_node_etcd_proto::etcdserverpb as pb;
 use raft_node_etcd_proto::etcdserverpb::response_op::Response;
 use raft_node_kv::access::Right;
 use raft_node_kv::auth::Caller;
-use raft_node_kv::commands::{Command, Failure, KeyRange, OpReply, Range, Reading, Request, Txn, TxnReply, request};
+use raft_node_kv::commands::{
+    Command, Failure, KeyRange, OpReply, Range, RangeReply, Reading, Request, Txn, TxnReply, request,
+};
 use raft_node_kv::service::{self, Error, Listed};
 use tonic::Code;
 
 use crate::api::{Client, SMALL_BYTES};
 use crate::base::convert;
 use crate::base::errors::{Status, status};
-use crate::rpc::list::{EncodedKeys, List};
+use crate::rpc::list::{EncodedKeys, Keys, List};
 use crate::rpc::reply::{Reservation, Unsent, ViewMemory, WithKeys};
 
 /// How long a physical compaction waits for the watchers that keep up.
@@ -40,11 +42,9 @@ pub(crate) async fn range(client: Arc<Client>, request: pb::RangeRequest) -> Res
     let done = client.read(request::Slice { range, continues: false }, consistency).await?;
     let header = client.header_of(&done);
     reading.add(done.value);
-    Ok(List {
-        response: convert::range_response(header, reading.finish()),
-        encoded: EncodedKeys::default(),
-        charge: None,
-    })
+    let RangeReply { mut items, more, count } = reading.finish();
+    let response = pb::RangeResponse { header, kvs: Vec::new(), more, count: count.cast_signed() };
+    Ok(List { response, keys: Keys::One(items.pop()) })
 }
 
 async fn list(client: &Arc<Client>, range: Range, consistency: Consistency) -> Result<List, Unsent> {
@@ -62,7 +62,7 @@ async fn list(client: &Arc<Client>, range: Range, consistency: Consistency) -> R
         client.api.counts.insert((revision, Bytes::copy_from_slice(&keys.end)), rest);
     }
     let response = pb::RangeResponse { header, kvs: Vec::new(), more, count: count.cast_signed() };
-    Ok(List { response, encoded, charge: memory.charge })
+    Ok(List { response, keys: Keys::Encoded(encoded, memory.charge) })
 }
 
 /// The number of keys in a range, if this node has served an earlier page of the list. Other nodes may have served those
