@@ -6,10 +6,12 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::Failure;
+use super::sharing::shared_or_copied;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct KeyValue {
     pub key: Bytes,
+    #[serde(deserialize_with = "shared_or_copied")]
     pub value: Bytes,
     pub create_revision: i64,
     pub mod_revision: i64,

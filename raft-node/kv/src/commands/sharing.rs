@@ -1,6 +1,6 @@
-//! Decoding the large values of puts without a copy. Each node decodes a command several times.
+//! Decoding the large values of puts and of replies without a copy. Each node decodes a command several times.
 //!
-//! A decoder sees only a slice. So whoever owns the bytes of a command leaves them on its thread for a while.
+//! A decoder sees only a slice. So whoever owns the bytes of a message leaves them on its thread for a while.
 
 use std::cell::RefCell;
 
@@ -42,7 +42,14 @@ pub(super) fn shared_or_copied<'de, D: Deserializer<'de>>(deserializer: D) -> Re
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::commands::{Put, decode, encode};
+    use crate::commands::{KeyValue, Put, decode, encode};
+
+    #[test]
+    fn a_large_value_in_a_reply_is_not_copied() {
+        let encoded = encode(&KeyValue { value: vec![7; LEAST_SHARED].into(), ..KeyValue::default() });
+        let decoded: KeyValue = sharing(&encoded, || Some(encoded.clone()), || decode(&encoded)).unwrap();
+        assert!(encoded.as_ptr_range().contains(&decoded.value.as_ptr()));
+    }
 
     #[test]
     fn only_large_values_of_the_shared_bytes_are_not_copied() {

@@ -485,7 +485,9 @@ impl KvService {
         if consistency == Consistency::Linearizable && !self.has_caught_up.load(Relaxed) {
             self.has_caught_up.store(true, Relaxed);
         }
-        done(commands::decode(&answer)?)
+        // These values are sent on together. A change is kept by itself, and would keep the whole answer in memory.
+        let owned = || matches!(query, Query::Slice { .. } | Query::ShortTxn(_)).then(|| answer.clone());
+        done(commands::sharing(&answer, owned, || commands::decode(&answer))?)
     }
 }
 
