@@ -12,9 +12,9 @@
 //!   their stream was admitted: by the time they are read, another may have been admitted under the same id. A
 //!   transport without such a check passes the sender's data directory on all the same, so that the node can judge it.
 //! - **Integrity.** Entries have passed their checksums ([`Segment::unpack`](raft_core::Segment::unpack)).
-//! - **Order.** Messages on one [`Channel`] of one connection arrive in order; some may be missing. The control channel
-//!   may overtake the other. When a new connection replaces one that still stands, the last messages of the old one may
-//!   arrive after the link reset, and after messages of the new one.
+//! - **Order.** A group's messages on one [`Channel`] of one connection arrive in order; some may be missing. The control
+//!   channel may overtake the other, and one group's entries may overtake another's. When a new connection replaces one
+//!   that still stands, the last messages of the old one may arrive after the link reset, and after messages of the new one.
 //! - **No waiting.** [`Transport::send`] never blocks. A message for a peer that is not connected, or whose queue is
 //!   full, is dropped and counted: Raft repeats itself.
 //! - **Link resets.** [`Inbound::LinkReset`] says that messages in flight to or from a peer may be lost: a connection
@@ -115,6 +115,7 @@ pub use quic::config::{Limits, NetConfig, NetSettings};
 pub use quic::congestion::CongestionControl;
 pub use quic::endpoint::{Certificates, ClientConnection, QuicTransport};
 pub use quic::error::{DialError, NetError};
+pub use quic::fair::{Contention, FairQueue, SendDepth};
 pub use quic::metrics::{NetMetrics, NetStats, Reject, Traffic};
 pub use quic::reports::{PeerTraffic, Reports};
 pub use quic::requests::{NoStream, PeerConnection, RequestStream};

@@ -1,11 +1,12 @@
 //! One peer: its addresses, and the session with the queues of messages to it.
 
-use std::collections::{HashMap, VecDeque};
+use std::collections::VecDeque;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
 
 use bytes::Bytes;
+use foldhash::HashMap;
 use parking_lot::Mutex;
 use quinn::Connection;
 use raft_core::{Envelope, GroupId, Message, NodeId};
@@ -14,13 +15,14 @@ use tokio::sync::{Notify, OnceCell, Semaphore, watch};
 use crate::ports::LogLimit;
 use crate::quic::config::Limits;
 use crate::quic::endpoint::Shared;
+use crate::quic::fair::FairQueue;
 use crate::quic::metrics::{NetMetrics, bump};
 use crate::quic::refusal::Outage;
 use crate::quic::tcp::is_tunnel;
 use crate::wire::close::CloseCode;
 use crate::wire::codec::{self, Channel, Preface};
 use crate::wire::founding::Stated;
-use crate::wire::frame::FrameSink;
+use crate::wire::frame::{FRAME_HEADER, FrameSink};
 use crate::wire::incarnation::Incarnation;
 
 /// A peer. Lives as long as the peer is configured; sessions come and go.
@@ -275,7 +277,8 @@ impl Session {
     }
 }
 
-/// A bounded queue of encoded frames: filled by [`Link::post`], emptied by one task that writes all there is at once.
+/// A bounded queue of encoded frames: filled by [`Link::post`], emptied by one task. Groups take turns with their
+/// entries, and all other messages leave in the order in which they came.
 #[derive(Debug)]
 pub(crate) struct Lane {
     channel: Channel,
@@ -294,15 +297,34 @@ const ALMOST_NOTHING: usize = 512;
 /// quota.
 type Owner = Option<GroupId>;
 
-/// Invariant: `waiting` is the sum of `order` for each owner, and has no zeros.
-#[derive(Debug)]
+/// Invariant: `waiting` is the sum of `taken` and of the `rounds` for each owner, and has no zeros.
+#[derive(Debug, Default)]
 struct Queue {
-    sink: FrameSink,
+    rounds: FairQueue<Round>,
+    /// Messages in the `rounds`.
     frames: u64,
     /// Bytes queued or being written, by owner.
     waiting: HashMap<Owner, usize>,
-    /// The same bytes, in the order in which they leave.
-    order: VecDeque<(Owner, usize)>,
+    /// The bytes that are being written, in the order in which they leave.
+    taken: VecDeque<(Owner, usize)>,
+}
+
+/// Frames that leave together.
+#[derive(Debug, Default)]
+struct Round {
+    sink: FrameSink,
+    frames: u64,
+    /// The bytes in `sink`, in order.
+    runs: Vec<(Owner, usize)>,
+}
+
+impl Round {
+    fn add(&mut self, owner: Owner, bytes: usize) {
+        match self.runs.last_mut() {
+            Some((last, run)) if *last == owner => *run += bytes,
+            _ => self.runs.push((owner, bytes)),
+        }
+    }
 }
 
 impl Queue {
@@ -310,16 +332,17 @@ impl Queue {
         self.waiting.get(&owner).copied().unwrap_or_default()
     }
 
-    fn add(&mut self, owner: Owner, bytes: usize) {
-        *self.waiting.entry(owner).or_default() += bytes;
-        match self.order.back_mut() {
-            Some((last, run)) if *last == owner => *run += bytes,
-            _ => self.order.push_back((owner, bytes)),
-        }
+    /// Moves the next round into the empty `batch`, and returns the number of its messages.
+    fn take(&mut self, batch: &mut Vec<Bytes>) -> Option<u64> {
+        let round = self.rounds.take()?;
+        round.sink.take_into(batch);
+        self.taken.extend(round.runs.drain(..));
+        self.frames -= round.frames;
+        Some(std::mem::take(&mut round.frames))
     }
 
     fn release(&mut self, mut bytes: usize) {
-        while let Some((owner, run)) = self.order.front_mut().filter(|_| bytes > 0) {
+        while let Some((owner, run)) = self.taken.front_mut().filter(|_| bytes > 0) {
             let part = bytes.min(*run);
             (bytes, *run) = (bytes - part, *run - part);
             let left = self.waiting.get_mut(owner).map_or(0, |waiting| {
@@ -330,7 +353,7 @@ impl Queue {
                 self.waiting.remove(owner);
             }
             if *run == 0 {
-                self.order.pop_front();
+                self.taken.pop_front();
             }
         }
     }
@@ -338,11 +361,13 @@ impl Queue {
 
 impl Lane {
     fn new(preface: &Preface) -> Self {
-        let mut sink = FrameSink::new();
+        let mut queue = Queue::default();
+        // Nothing overtakes the first round.
+        let round = queue.rounds.push(GroupId::FIRST, 0);
         // Always fits: `Session::new` limits the groups, and `QuicTransport::bind` has checked the length of `about`.
-        let preface_bytes = codec::encode_preface(preface, &mut sink).unwrap_or_default();
-        let mut queue = Queue { sink, frames: 0, waiting: HashMap::new(), order: VecDeque::new() };
-        queue.add(None, preface_bytes);
+        let preface_bytes = codec::encode_preface(preface, &mut round.sink).unwrap_or_default();
+        round.add(None, preface_bytes);
+        queue.waiting.insert(None, preface_bytes);
         Lane { channel: preface.channel, queue: Mutex::new(queue), wake: Notify::new() }
     }
 
@@ -363,32 +388,34 @@ impl Lane {
             bump(&metrics.dropped_full, 1);
             return false;
         }
-        let was_empty = queue.sink.is_empty();
-        let Some(written) = codec::encode(envelope, group, max_frame, &mut queue.sink) else {
+        if queue.rounds.is_empty() {
+            self.wake.notify_one();
+        }
+        let round = queue.rounds.push(owner.unwrap_or(GroupId::FIRST), FRAME_HEADER + size);
+        let Some(written) = codec::encode(envelope, group, max_frame, &mut round.sink) else {
             bump(&metrics.dropped_oversized, 1);
             return false;
         };
+        round.frames += 1;
+        round.add(owner, written);
         queue.frames += 1;
-        queue.add(owner, written);
-        drop(queue);
-        if was_empty {
-            self.wake.notify_one();
-        }
+        *queue.waiting.entry(owner).or_default() += written;
         true
     }
 
-    /// Waits until there is something, moves all of it into the empty `batch`, and returns the number of messages.
+    /// Waits until there is a round, moves it into the empty `batch`, and returns the number of messages.
     pub(crate) async fn take(&self, batch: &mut Vec<Bytes>) -> u64 {
         loop {
-            {
-                let mut queue = self.queue.lock();
-                queue.sink.take_into(batch);
-                if !batch.is_empty() {
-                    return std::mem::take(&mut queue.frames);
-                }
+            if let Some(frames) = self.queue.lock().take(batch) {
+                return frames;
             }
             self.wake.notified().await;
         }
+    }
+
+    /// Whether several groups have sent entries lately.
+    pub(crate) fn is_contended(&self) -> bool {
+        self.queue.lock().rounds.is_contended()
     }
 
     /// Frees the room of `bytes` that were taken and have been handed to QUIC.
@@ -466,10 +493,11 @@ mod tests {
         }
         assert_eq!((dropped(), lane.queue.lock().frames), (2, 1));
         lane.written(all - all / 2);
-        assert_eq!(lane.queue.lock().order.iter().map(|(owner, _)| *owner).collect::<Vec<_>>(), [Some(GroupId(1))]);
+        assert_eq!(lane.queue.lock().waiting.keys().collect::<Vec<_>>(), [&Some(GroupId(1))]);
         lane.take(&mut batch).await;
         lane.written(batch.iter().map(Bytes::len).sum::<usize>());
-        assert!(lane.queue.lock().waiting.is_empty() && lane.queue.lock().order.is_empty());
+        let queue = lane.queue.lock();
+        assert!(queue.waiting.is_empty() && queue.taken.is_empty());
     }
 
     #[tokio::test]

@@ -10,6 +10,7 @@ use raft_core::NodeId;
 use tokio::task::JoinSet;
 
 use crate::quic::endpoint::{Shared, origin};
+use crate::quic::fair::SendDepth;
 use crate::quic::founding::{self, Heard};
 use crate::quic::link::{Link, Session, Stopped};
 use crate::quic::metrics::{Reject, bump};
@@ -257,8 +258,13 @@ async fn write(shared: Arc<Shared>, link: Arc<Link>, session: Arc<Session>, chan
         Channel::Append => 0,
     });
     let mut batch = Vec::new();
+    let mut depth = SendDepth::default();
     loop {
+        if depth.is_deep(&session.connection) && lane.is_contended() {
+            depth.drained(&session.connection, &stream).await;
+        }
         let frames = lane.take(&mut batch).await;
+        depth.track(&mut batch);
         let bytes: usize = batch.iter().map(Bytes::len).sum();
         shared.metrics.flow_out(channel).add(frames, bytes as u64);
         bump(&link.sent_bytes, bytes as u64);

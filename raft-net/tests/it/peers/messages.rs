@@ -120,6 +120,26 @@ async fn what_does_not_fit_into_the_queue_is_dropped_and_counted() {
     assert_eq!(one.stats().dropped_full as usize, dropped);
 }
 
+/// All tasks share one thread, so QUIC has been offered the whole backlog when its first append arrives.
+#[tokio::test]
+async fn a_small_append_overtakes_the_backlog_of_another_group() {
+    const BACKLOG: u64 = 100;
+    let (busy, quiet) = (GroupId(7), GroupId(8));
+    let site = Site::new();
+    let mut nodes = [Node::start(site.config(1)), Node::with_inbox(site.config(2), 2)];
+    connect(&mut nodes).await;
+    let [one, two] = &mut nodes;
+    one.transport.send(quiet, &mut vec![append(1, 2, 1, 10)]);
+    two.messages(1).await;
+    // Less than the stream's window, which QUIC would take at once.
+    one.transport.send(busy, &mut (1..=BACKLOG).map(|n| append(1, 2, n, 64 << 10)).collect());
+    while !matches!(two.next().await, Inbound::Messages { .. }) {}
+    one.transport.send(quiet, &mut vec![append(1, 2, 2, 10)]);
+    while !matches!(two.next().await, Inbound::Messages { group, .. } if group == quiet) {}
+    let last = append(1, 2, BACKLOG, 64 << 10);
+    while !matches!(two.next().await, Inbound::Messages { messages, .. } if messages.last() == Some(&last)) {}
+}
+
 /// Each group has its own room in the queue: one that keeps to its in-flight window loses nothing because others send
 /// much.
 #[tokio::test]
