@@ -20,7 +20,7 @@ pub(crate) struct Durability {
     /// Highest entry on the disk. Moved by completed writes, and back by truncation.
     durable: LogIndex,
     in_flight: VecDeque<InFlight>,
-    /// When a write was last completed. Only since then has the disk been free for the next one.
+    /// When a write, or a part of one, was last completed. Only since then has the disk been free for the next one.
     completed_at: Instant,
     /// The longest that a write has taken, in nanoseconds.
     slowest: u64,
@@ -218,6 +218,10 @@ impl Durability {
             self.in_flight.pop_front();
             self.completed_at = now;
         }
+        // A repeated report: the disk has written a part of the next write.
+        if seq == self.persisted {
+            self.completed_at = now;
+        }
         self.latest = took.unwrap_or(self.latest);
         self.slowest = self.slowest.max(self.latest);
         true
@@ -401,6 +405,14 @@ mod tests {
             assert!(d.hard_state_durable(), "after {seq:?}");
             assert_eq!(d.durable(), LogIndex(4));
         }
+    }
+
+    #[test]
+    fn a_repeated_report_shows_that_the_disk_works_and_makes_nothing_durable() {
+        let mut d = Durability::new(LogIndex(0));
+        d.next_write(HardState::default(), entries(1, 2), Instant(0)).unwrap();
+        assert!(d.persisted(WriteSeq(0), Instant(5)));
+        assert_eq!((d.writing_since(), d.durable()), (Some(Instant(5)), LogIndex(0)));
     }
 
     #[test]

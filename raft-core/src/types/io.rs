@@ -15,6 +15,9 @@ pub enum Input {
     /// A message arrived. The transport has verified that it comes from `from` and is meant for this group.
     Message(Envelope),
     /// Every [`Write`] up to this one is durable, in the order in which they were handed out.
+    ///
+    /// A driver that writes a large write in parts repeats its last report after each part, so that the disk does not
+    /// seem to hang.
     Persisted(WriteSeq),
     /// The state machine has applied everything up to this index.
     Applied(LogIndex),
