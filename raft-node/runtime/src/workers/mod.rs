@@ -1,6 +1,7 @@
 //! The threads beside the event loop, which may block, and the queue through which they report to it.
 
 pub(crate) mod applier;
+mod backlog;
 pub(crate) mod chores;
 pub(crate) mod data_dir;
 pub(crate) mod digest_file;

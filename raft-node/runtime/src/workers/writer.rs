@@ -1,5 +1,5 @@
-//! The writer: one thread that makes the writes of all groups durable. Everything that is queued shares one sync. If
-//! the storage does not wait for a disk, the loop writes by itself.
+//! The writer: one thread that makes the writes of all groups durable. What is queued shares one sync, within the
+//! limits of the [`Backlog`]. If the storage does not wait for a disk, the loop writes by itself.
 
 use std::cmp::Reverse;
 use std::sync::Arc;
@@ -13,6 +13,7 @@ use raft_storage::{Storage, StorageError};
 use smallvec::SmallVec;
 use tokio::sync::oneshot;
 
+use super::backlog::Backlog;
 use super::chores::{Chore, Found};
 use super::inbox::{Inbox, News, PanicGuard};
 use crate::base::error::{Fatal, StartError};
@@ -62,10 +63,6 @@ pub(crate) struct Open {
     pub(crate) begin: Begin,
     pub(crate) found: Sender<Result<Found, StartError>>,
 }
-
-/// Bytes of entries at which a batch is complete. After a disk has hung for a while, it must not be given gigabytes in
-/// one piece.
-const MAX_BATCH_BYTES: usize = 64 << 20;
 
 /// Receives the duration of each sync.
 pub(crate) struct Watch {
@@ -134,24 +131,16 @@ fn write_at_once<S: Storage>(storage: &mut S, inbox: &Inbox, watch: &Watch, grou
 fn run<S: Storage>(storage: &Mutex<S>, queue: &Receiver<Order>, inbox: &Inbox, watch: &Watch) {
     let mut batch: Vec<(GroupId, Write)> = Vec::new();
     let mut last: Vec<(Life, WriteSeq)> = Vec::new();
+    let mut backlog = Backlog::default();
+    let mut question = None;
     let _guard = PanicGuard::new("writer", inbox);
-    while let Ok(first) = queue.recv() {
-        let (mut question, mut bytes) = (None, 0);
-        // Group commit: whatever has come in since the last sync, for any group, shares the next one.
-        for order in std::iter::once(first).chain(queue.try_iter()) {
-            let Order::Write(writes) = order else {
-                question = Some(order);
-                break;
-            };
-            for (life, write) in writes {
-                last.push((life, write.seq));
-                bytes += write.entries.byte_len();
-                batch.push((life.group, write));
-            }
-            if bytes >= MAX_BATCH_BYTES {
-                break;
-            }
+    loop {
+        if question.is_none() {
+            let Ok(first) = backlog.is_empty().then(|| queue.recv()).transpose() else { return };
+            // Group commit: whatever has come in since the last sync, for any group, shares the next one.
+            question = take_in(first.into_iter().chain(queue.try_iter()), &mut backlog);
         }
+        backlog.take(&mut batch, &mut last);
         let storage = &mut *storage.lock();
         if !batch.is_empty() {
             if let Err(error) = watch.write(storage, &batch) {
@@ -162,11 +151,20 @@ fn run<S: Storage>(storage: &Mutex<S>, queue: &Receiver<Order>, inbox: &Inbox, w
             report(&mut last, inbox);
         }
         // After the writes that were queued before: some may belong to the same group, from before it was stopped.
-        if let Some(Err(error)) = question.map(|question| answer(storage, question)) {
+        if let Some(Err(error)) = question.take_if(|_| backlog.is_empty()).map(|it| answer(storage, it)) {
             inbox.send(News::Fatal(Fatal::Storage(error)));
             return;
         }
     }
+}
+
+/// Adds writes to the `backlog`, up to the first request that is no write. Returns that request.
+fn take_in(orders: impl Iterator<Item = Order>, backlog: &mut Backlog) -> Option<Order> {
+    for order in orders {
+        let Order::Write(writes) = order else { return Some(order) };
+        writes.into_iter().for_each(|(life, write)| backlog.push(life, write));
+    }
+    None
 }
 
 /// Carries out a request that is no write. Whoever asked may be gone. After an error the node must stop.
@@ -394,6 +392,27 @@ pub(crate) mod tests {
         assert_eq!(persisted(bench.inbox.blocking_recv().as_ref()), [(9, 3)]);
         drop(bench.writer);
         bench.thread.join().expect("it ends");
+    }
+
+    #[test]
+    fn a_busy_group_takes_several_syncs_and_a_question_waits_for_all_of_them() {
+        let mut bench = bench();
+        let (life, mut large) = write_of(GroupId(9), 1);
+        let payloads = vec![vec![0; 1 << 20]; 3];
+        large.entries = Segment::pack(LogIndex(1), Term(1), EntryKind::Command, &payloads).expect("entries").into();
+        bench.writer.send(Order::Write(Writes::from_iter([(life, large), write_of(GroupId(5), 1)]))).expect("runs");
+        let (found, answer) = channel();
+        bench.writer.send(Order::Open(Open { group: GroupId(9), begin: Begin::Join, found })).expect("runs");
+        assert_eq!(bench.asked.recv(), Ok(2));
+        bench.answer.send(true).expect("it waits");
+        assert_eq!(persisted(bench.inbox.blocking_recv().as_ref()), [(5, 1), (9, 0)]);
+        for durable in [0, 1] {
+            assert_eq!(bench.asked.recv(), Ok(1));
+            assert!(answer.try_recv().is_err(), "the last entry is not durable");
+            bench.answer.send(true).expect("it waits");
+            assert_eq!(persisted(bench.inbox.blocking_recv().as_ref()), [(9, durable)]);
+        }
+        assert_eq!(answer.recv().expect("an answer").expect("a log").log.last_index, LogIndex(3));
     }
 
     /// Otherwise it would vote, or be elected, before the cluster has added it.
