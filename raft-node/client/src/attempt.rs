@@ -22,14 +22,14 @@ pub(crate) const ONCE: Rules = Rules::at_one_node(Repeat::Harmless, WaitsOut::No
 impl Client {
     /// The link to a node, with room for a request. It is made if need be, until `deadline`.
     pub(crate) async fn link(&self, node: NodeId, deadline: Instant) -> Result<Arc<Link>, Failure> {
-        if let Some(link) = self.inner.nodes.ready_link(node) {
+        if let Some(link) = self.inner.nodes.ready_link(node, self.inner.group) {
             return Ok(link);
         }
         // Boxed: the future is large and rarely needed.
         let link = Box::pin(timeout_at(deadline, self.inner.nodes.link(node))).await;
         let link = link.unwrap_or_else(|_| Err("cannot be reached in time".to_owned()));
         let link = link.map_err(|why| Failure::NotSent(node, why))?;
-        link.room_by(deadline).await.map(|()| link)
+        link.room_by(self.inner.group, deadline).await.map(|()| link)
     }
 
     /// Like [`call`](Self::call), on the link to this node, until `deadline`.

@@ -168,29 +168,28 @@ impl Forwarder {
     /// # Errors
     /// There is no response. The [`Failure`] says whether the request may have arrived.
     pub async fn ask(&self, node: NodeId, request: &Request, end: Instant) -> Result<Response, Failure> {
-        let link = self.link(node, end).await?;
+        let link = self.link(node, request.group(), end).await?;
         link.ask(request, Span { start: Instant::now(), end }, end).await
     }
 
-    /// A link with room for a request, by `end`: on the peers' connection if there is one, and otherwise a dialled one.
-    pub(crate) async fn link(&self, node: NodeId, end: Instant) -> Result<Arc<Link>, Failure> {
+    /// A link with room for a request to `group`, by `end`: on the peers' connection if there is one, and otherwise a dialled one.
+    pub(crate) async fn link(&self, node: NodeId, group: GroupId, end: Instant) -> Result<Arc<Link>, Failure> {
         let link = match &self.0.peers {
             Some(peers) => peers.link(node, end).await,
             None => Ok(None),
         };
-        match link {
-            Ok(Some(link)) => link.room_by(end).await.map(|()| link),
+        let link = match link {
+            Ok(Some(link)) => link,
             Ok(None) => {
                 let client = self.current();
                 let lacks_protocol = || client.inner.nodes.lacks_protocol(node);
-                client
-                    .link(node, end)
-                    .await
-                    .map_err(|failure| if lacks_protocol() { Failure::Unsupported(node) } else { failure })
+                let link = client.link(node, end).await;
+                link.map_err(|failure| if lacks_protocol() { Failure::Unsupported(node) } else { failure })?
             }
-            Err(NoStream::Lost(why)) => Err(Failure::NotSent(node, why)),
-            Err(_) => Err(Failure::Unsupported(node)),
-        }
+            Err(NoStream::Lost(why)) => return Err(Failure::NotSent(node, why)),
+            Err(_) => return Err(Failure::Unsupported(node)),
+        };
+        link.room_by(group, end).await.map(|()| link)
     }
 
     /// A client over the dialled connections, for requests to one particular node. It gives that node so long to answer.

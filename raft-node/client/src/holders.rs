@@ -108,7 +108,7 @@ impl Holders {
         end: Instant,
     ) -> Result<Bytes, Failure> {
         if !forwarder.is_connected(node) {
-            forwarder.link(node, end.min(Instant::now() + DIAL_WAIT)).await?;
+            forwarder.link(node, request.group(), end.min(Instant::now() + DIAL_WAIT)).await?;
         }
         let response = forwarder.ask(node, request, end).await;
         // A request that has run out of time says nothing about the node.

@@ -1,16 +1,17 @@
-//! One stream to one node, shared by all of the program's requests to it.
+//! One stream to one node, shared by all of the program's requests to it. Groups take turns, and the requests of each
+//! group stay in order.
 
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
-use foldhash::HashMap;
+use foldhash::{HashMap, HashSet};
 use parking_lot::{Mutex, MutexGuard};
 use quinn::{Connection, ConnectionError, RecvStream, SendStream, VarInt};
 use raft_core::{GroupId, NodeId};
-use raft_net::{RequestStream, explain, harmless};
-use raft_node_api::protocol::{CLOSE_TOO_MANY, FrameError, FrameReader, Request, Response};
+use raft_net::{FairQueue, RequestStream, SendDepth, explain, harmless};
+use raft_node_api::protocol::{CLOSE_TOO_MANY, FRAME_HEADER, FrameError, FrameReader, Request, Response};
 use tokio::runtime::{self, Handle};
 use tokio::sync::Notify;
 use tokio::time::{Instant, MissedTickBehavior};
@@ -29,7 +30,7 @@ pub(crate) const MAX_RESPONSE_BYTES: usize = 64 << 20;
 const SILENT_TURNS: u32 = 5;
 
 /// Bytes of requests that may wait to be sent, about. Further requests wait before they are encoded: then those that
-/// are given up meanwhile need not be sent.
+/// are given up meanwhile need not be sent. The requests of a group without a backlog do not wait.
 const MAX_UNSENT_BYTES: usize = 16 << 20;
 
 /// Length of a request, in bytes, from which sending it may take longer than a node may be silent.
@@ -63,13 +64,15 @@ pub(crate) struct Link {
 
 #[derive(Default)]
 struct Traffic {
-    out: BytesMut,
+    /// Requests that were not handed to the transport yet.
+    out: FairQueue<Round>,
+    /// Their bytes.
+    unsent: usize,
     next_id: u64,
-    /// Requests below this id were handed to the transport.
-    sent_below: u64,
     waiting: HashMap<u64, Waiter>,
-    /// Id of the newest long request, until there is a response to a later one: then the long one has arrived. (A
-    /// response to itself does not show that: one that is too long is refused before all of it is there.)
+    /// The newest id when a long request was last handed to the transport, until there is a response to a later one: then
+    /// the long one has arrived. (A response to itself does not show that: one that is too long is refused before all of
+    /// it is there.)
     newest_long: Option<u64>,
     callers: Callers,
     /// A part of a response has arrived, and the rest has not.
@@ -85,7 +88,57 @@ struct Traffic {
     turned_away: Option<Instant>,
 }
 
+/// Requests that leave together.
+#[derive(Default)]
+struct Round {
+    frames: BytesMut,
+    ids: Vec<u64>,
+    /// One of them is [`LONG`].
+    has_long: bool,
+}
+
 impl Traffic {
+    /// Queues a request, and returns its id. `None` if it is too long for a frame.
+    fn queue(&mut self, request: &Request) -> Option<u64> {
+        let payload = match request {
+            Request::Write { command: payload, .. } | Request::Read { query: payload, .. } => payload.len(),
+            _ => 0,
+        };
+        let id = self.next_id;
+        let round = self.out.push(request.group(), FRAME_HEADER + payload);
+        let before = round.frames.len();
+        request.encode_to(id, &mut round.frames)?;
+        let length = round.frames.len() - before;
+        round.ids.push(id);
+        round.has_long |= length >= LONG;
+        self.unsent += length;
+        self.next_id += 1;
+        Some(id)
+    }
+
+    /// The requests to hand to the transport next.
+    fn take(&mut self) -> Option<Bytes> {
+        let round = self.out.take()?;
+        round.ids.clear();
+        if std::mem::take(&mut round.has_long) {
+            self.newest_long = Some(self.next_id - 1);
+        }
+        self.unsent -= round.frames.len();
+        Some(round.frames.split().freeze())
+    }
+
+    /// Drops the requests that were not handed to the transport, and returns their ids.
+    fn discard_unsent(&mut self) -> HashSet<u64> {
+        let mut out = std::mem::take(&mut self.out);
+        self.unsent = 0;
+        std::iter::from_fn(|| out.take().map(std::mem::take)).flat_map(|round| round.ids).collect()
+    }
+
+    /// Whether a request for `group` may be queued: see [`MAX_UNSENT_BYTES`].
+    fn has_room(&self, group: GroupId) -> bool {
+        self.unsent < MAX_UNSENT_BYTES || !self.out.has_backlog(group)
+    }
+
     /// Whether the node has nothing to say, so that its silence does not count. Requests that were given up count, too:
     /// otherwise a caller with less patience than the watchdog would keep it from ever noticing a dead node.
     fn is_idle(&self) -> bool {
@@ -145,20 +198,20 @@ impl Link {
     }
 
     /// Waits for [`room`](Self::room), until `end` at most.
-    pub(crate) async fn room_by(&self, end: Instant) -> Result<(), Failure> {
-        if self.is_ready() || tokio::time::timeout_at(end, self.room()).await.is_ok() {
+    pub(crate) async fn room_by(&self, group: GroupId, end: Instant) -> Result<(), Failure> {
+        if self.is_ready(group) || tokio::time::timeout_at(end, self.room(group)).await.is_ok() {
             return Ok(());
         }
         Err(Failure::NotSent(self.node, "send buffer full".into()))
     }
 
-    /// Waits until fewer than [`MAX_UNSENT_BYTES`] wait to be sent.
-    async fn room(&self) {
+    /// Waits until a request for `group` may be queued.
+    async fn room(&self, group: GroupId) {
         loop {
             let mut room = pin!(self.room.notified());
             // From here on no wake-up is missed.
             room.as_mut().enable();
-            if self.lock().out.len() < MAX_UNSENT_BYTES {
+            if self.lock().has_room(group) {
                 return;
             }
             room.await;
@@ -166,9 +219,9 @@ impl Link {
     }
 
     /// Whether the link is open, and has [`room`](Self::room).
-    pub(crate) fn is_ready(&self) -> bool {
+    pub(crate) fn is_ready(&self, group: GroupId) -> bool {
         let state = self.lock();
-        state.closed.is_none() && state.out.len() < MAX_UNSENT_BYTES
+        state.closed.is_none() && state.has_room(group)
     }
 
     /// Sends a request once, and waits for the response during `span`, which begins now. While a response is arriving,
@@ -200,14 +253,10 @@ impl Link {
             if let Some(why) = &state.closed {
                 return Err(Failure::NotSent(self.node, why.clone()));
             }
-            let (id, before) = (state.next_id, state.out.len());
-            if request.encode_to(id, &mut state.out).is_none() {
+            let is_first = state.unsent == 0;
+            let Some(id) = state.queue(request) else {
                 return Err(Failure::NotSent(self.node, "the request is longer than a frame can be".into()));
-            }
-            if state.out.len() - before >= LONG {
-                state.newest_long = Some(id);
-            }
-            state.next_id += 1;
+            };
             state.heard |= state.is_idle();
             if self.own_connection.is_none() {
                 waiter.runtime = state.callers.note(self.runtime);
@@ -217,7 +266,7 @@ impl Link {
             if std::mem::take(&mut state.dozes) {
                 self.alarm.notify_one();
             }
-            (id, state.callers.wake_writer(caller, before == 0))
+            (id, state.callers.wake_writer(caller, is_first))
         };
         wake.carry_out(&self.work);
         Ok(Call { link: self, id, pending, is_over: false })
@@ -244,13 +293,12 @@ impl Link {
     pub(crate) fn close(&self, why: &str) {
         let is_turned_away = matches!(self.own_connection.as_ref().and_then(Connection::close_reason),
             Some(ConnectionError::ApplicationClosed(close)) if close.error_code == CLOSE_TOO_MANY.into());
-        let (waiting, sent_below) = {
+        let (waiting, unsent) = {
             let mut state = self.lock();
             if state.closed.is_none() {
                 (state.closed, state.turned_away) = (Some(why.to_owned()), is_turned_away.then(Instant::now));
             }
-            state.out = BytesMut::new();
-            (std::mem::take(&mut state.waiting), if is_turned_away { 0 } else { state.sent_below })
+            (std::mem::take(&mut state.waiting), state.discard_unsent())
         };
         self.room.notify_waiters();
         if let Some(connection) = &self.own_connection {
@@ -258,22 +306,26 @@ impl Link {
         }
         self.end.notify_one();
         for (id, waiter) in waiting {
-            let error = if id < sent_below { Failure::InDoubt } else { Failure::NotSent };
+            let error = if is_turned_away || unsent.contains(&id) { Failure::NotSent } else { Failure::InDoubt };
             waiter.end(Err(error(self.node, why.to_owned())));
         }
     }
 
     async fn write(self: Arc<Self>, connection: Connection, mut send: ResetOnDrop) {
+        let mut depth = SendDepth::default();
+        let mut chunks = Vec::new();
         loop {
-            let bytes = {
-                let mut state = self.lock();
-                state.sent_below = state.next_id;
-                state.out.split().freeze()
-            };
-            self.room.notify_waiters();
-            if bytes.is_empty() {
+            if depth.is_deep(&connection) && self.lock().out.is_contended() {
+                depth.drained(&connection, &send.0).await;
+            }
+            let Some(frames) = self.take() else {
                 self.work.notified().await;
-            } else if let Err(error) = send.0.write_chunk(bytes).await {
+                continue;
+            };
+            chunks.clear();
+            chunks.push(frames);
+            depth.track(&mut chunks);
+            if let Err(error) = send.0.write_all_chunks(&mut chunks).await {
                 // If the whole connection is lost, the reader finds out as well, and may have responses to hand out
                 // before it closes the link.
                 if connection.close_reason().is_none() {
@@ -282,6 +334,17 @@ impl Link {
                 return;
             }
         }
+    }
+
+    /// Takes the next requests to send, and wakes those that wait for room if there is some now.
+    fn take(&self) -> Option<Bytes> {
+        let mut state = self.lock();
+        let was_full = state.unsent >= MAX_UNSENT_BYTES;
+        let frames = state.take();
+        if was_full && state.unsent < MAX_UNSENT_BYTES {
+            self.room.notify_waiters();
+        }
+        frames
     }
 
     /// Hands out responses until the connection ends; returns why it did.
@@ -348,11 +411,7 @@ impl Link {
             return false;
         }
         // No one waits for this id, so its response is dropped.
-        let id = state.next_id;
-        let sign = Request::Status { group: GroupId::FIRST };
-        if sign.encode_to(id, &mut state.out).is_some() {
-            state.next_id += 1;
-        }
+        state.queue(&Request::Status { group: GroupId::FIRST });
         drop(state);
         self.work.notify_one();
         true

@@ -6,7 +6,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use parking_lot::{Mutex, MutexGuard};
-use raft_core::NodeId;
+use raft_core::{GroupId, NodeId};
 use raft_net::{ClientEndpoint, Limits, TlsIdentity};
 use tokio::time::Instant;
 
@@ -297,10 +297,10 @@ impl Nodes {
         }
     }
 
-    /// The link to a node, if it takes a request now.
-    pub(crate) fn ready_link(&self, node: NodeId) -> Option<Arc<Link>> {
+    /// The link to a node, if it takes a request for `group` now.
+    pub(crate) fn ready_link(&self, node: NodeId, group: GroupId) -> Option<Arc<Link>> {
         let link = self.lock().get(&node)?.reached().as_ref()?.link.clone();
-        link.is_ready().then_some(link)
+        link.is_ready(group).then_some(link)
     }
 
     /// The link to a node, made if need be.

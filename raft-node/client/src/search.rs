@@ -315,7 +315,7 @@ impl Client {
         // Usually the first attempt is all there is to do.
         let mut first = None;
         if let Some(node) = self.preferred()
-            && let Some(link) = self.inner.nodes.ready_link(node)
+            && let Some(link) = self.inner.nodes.ready_link(node, self.inner.group)
         {
             let own = Purpose::of(request).attempt_span(self, Instant::now(), span.end);
             match self.call(&link, request, own, span.end).await {

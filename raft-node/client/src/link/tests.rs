@@ -1,4 +1,6 @@
-//! Tests of the time limits of requests on a link to a node that answers nothing.
+//! Tests of the order and the time limits of requests on a link to a node that answers nothing.
+
+use std::assert_matches;
 
 use raft_core::NodeId;
 use testkit::{Site, TIMEOUT, eventually, soon};
@@ -70,7 +72,25 @@ fn a_request_ends_in_time_although_the_runtime_of_its_link_stands_still() {
 fn a_link_is_closed_with_its_runtime() {
     let first = runtime();
     let (link, _ends) = first.block_on(link(DAY));
-    assert!(link.is_ready());
+    assert!(link.is_ready(GroupId::FIRST));
     drop(first);
     assert!(link.is_closed());
+}
+
+/// The link's writer shares the test's thread, so it takes nothing by itself.
+#[tokio::test]
+async fn a_small_request_passes_the_backlog_of_another_group_and_only_what_has_left_is_in_doubt() {
+    let (link, _ends) = link(DAY).await;
+    let (busy, quiet) = (GroupId(7), GroupId(8));
+    let large = Request::Write { group: busy, command: vec![0; MAX_UNSENT_BYTES / 2].into() };
+    let backlog = [(); 2].map(|()| link.call(&large).unwrap());
+    assert!(!link.is_ready(busy) && link.is_ready(quiet));
+    let mut small = link.call(&Request::Write { group: quiet, command: "small".into() }).unwrap();
+    assert!(link.take().unwrap().ends_with(b"small"));
+
+    link.close("the test has ended");
+    assert_matches!(small.outcome(Span::from_now(DAY)).await, Some(Err(Failure::InDoubt(..))));
+    for mut call in backlog {
+        assert_matches!(call.outcome(Span::from_now(DAY)).await, Some(Err(Failure::NotSent(..))));
+    }
 }
