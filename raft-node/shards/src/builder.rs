@@ -62,7 +62,7 @@ impl<A: Replicated> ShardsBuilder<A> {
 
     raft_node_replica::replica_setters!();
 
-    /// Names what this node shares with others that may fail together with it, such as a rack. The copies of a shard go to
+    /// Names what this node shares with others that may fail together with it, such as a machine or a rack. The copies of a shard go to
     /// different zones. A name has up to 63 letters, digits, `-`, `_` or `.`. By default a node shares a zone with no other.
     pub fn zone(self, zone: impl Into<String>) -> Self {
         ShardsBuilder { zone: Some(zone.into()), ..self }

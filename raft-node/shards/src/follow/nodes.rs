@@ -42,11 +42,13 @@ fn registration<A: Replicated>(host: &Host<A>, map: &Map) -> Option<Command> {
 pub(super) async fn plan<A: Replicated>(host: Arc<Host<A>>, leadership: Leadership<Map>) -> Result<(), ReplicaError> {
     let mut news = host.known.subscribe();
     let mut states = host.home.raft().watch();
+    let mut warned_of = None;
     loop {
         news.mark_unchanged();
         // The map first. A node that has registered in it was a member before.
         let map = host.refresh().await?;
         let state = states.borrow_and_update().clone();
+        warn_of_critical_zone(&map, &state.membership, &mut warned_of);
         let loss = loss(&map, &state.membership).filter(|_| state.is_membership_committed);
         let down = &map.nodes.keys().copied().collect::<BTreeSet<_>>() - &host.connected();
         match loss.or_else(|| placement::next_command(&map, &down)) {
@@ -57,6 +59,21 @@ pub(super) async fn plan<A: Replicated>(host: Arc<Host<A>>, leadership: Leadersh
             },
         }
     }
+}
+
+/// Warns once each time that a zone becomes [critical](placement::critical_zone).
+fn warn_of_critical_zone(map: &Map, home: &Membership, warned_of: &mut Option<String>) {
+    let critical = placement::critical_zone(map, home.voters());
+    if let Some(zone) = critical
+        && critical != warned_of.as_deref()
+    {
+        tracing::warn!(
+            zone,
+            "this zone has half of the nodes or more. If it fails, the home group loses its quorum: no shard can be moved, \
+            and a node that restarts serves none. Add nodes in the other zones, or remove some in this one"
+        );
+    }
+    *warned_of = critical.map(str::to_owned);
 }
 
 /// A founder has the identity 0, whatever its data directory is. Its successor has another.

@@ -51,6 +51,17 @@ pub(crate) fn choose(
     Ok(nodes)
 }
 
+/// A zone without which the `voters` of the home group have no majority, although there are enough zones to spare any one.
+/// A node without a zone counts as a zone of its own.
+pub(crate) fn critical_zone<'a>(map: &'a Map, voters: &[NodeId]) -> Option<&'a str> {
+    let zones: Vec<&str> = voters.iter().filter_map(|id| map.nodes.get(id)?.zone.as_deref()).collect();
+    let distinct: BTreeSet<&str> = zones.iter().copied().collect();
+    if distinct.len() + (voters.len() - zones.len()) < 3 {
+        return None;
+    }
+    distinct.into_iter().find(|zone| 2 * zones.iter().filter(|other| *other == zone).count() >= voters.len())
+}
+
 /// Whether the shard's voters are yet to become the wanted nodes. To wait for a lost node is no move.
 pub(crate) fn is_moving(map: &Map, entry: &ShardEntry) -> bool {
     let voters = entry.voters();

@@ -141,3 +141,38 @@ fn a_node_that_is_down_gets_a_copy_only_if_the_others_are_too_few() {
         assert_eq!(next_command(&draining, &ids(&[down])), Some(move_copy(3, target)));
     }
 }
+
+#[test]
+fn a_zone_with_half_of_the_nodes_is_critical_if_there_are_three_zones() {
+    // A letter for the zone of each node, or `-` for none.
+    let cases = [("abc", None), ("aabbcc", None), ("aaabbcc", None), ("aabb", None), ("aaa", None), ("---", None)];
+    for (zones, critical) in
+        cases.into_iter().chain([("abcc", Some("c")), ("aaaabbcc", Some("a")), ("aa--", Some("a"))])
+    {
+        let zone = |at: usize| Some(&zones[at..=at]).filter(|zone| *zone != "-");
+        let mut map = Map::default();
+        for at in 0..zones.len() {
+            map.apply(register(at as u64 + 1, zone(at))).unwrap();
+        }
+        let voters: Vec<_> = map.nodes.keys().copied().collect();
+        assert_eq!(critical_zone(&map, &voters), critical, "{zones}");
+    }
+}
+
+/// The zones are machines, on each of which several nodes run.
+#[test]
+fn the_nodes_of_equal_zones_are_within_one_of_the_mean_in_copies_and_leaders() {
+    for (zones, nodes_per_zone) in [(3, 2), (3, 4), (4, 2), (5, 3)] {
+        let nodes = zones * nodes_per_zone;
+        let mut map = Map::default();
+        for node in 0..nodes {
+            map.apply(register(node + 1, Some(&format!("machine-{}", node / nodes_per_zone)))).unwrap();
+        }
+        create_all(&mut map, 4 * nodes as u32, 3);
+        assert_eq!(settle(&mut map), 0);
+        for load in map.targets().map(|id| map.shards.load(id)) {
+            let is_even = load.copies.abs_diff(12) <= 1 && load.leads.abs_diff(4) <= 1;
+            assert!(is_even, "{load:?} with {zones} zones of {nodes_per_zone}");
+        }
+    }
+}

@@ -5,6 +5,7 @@ mod catch_up;
 mod creation;
 mod creation_cost;
 mod moves;
+mod zones;
 
 use crate::tests::*;
 
