@@ -20,6 +20,7 @@ mod link;
 mod loss;
 pub(crate) mod metrics;
 mod mtu;
+mod readiness;
 mod refusal;
 pub(crate) mod reports;
 pub(crate) mod requests;

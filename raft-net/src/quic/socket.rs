@@ -3,6 +3,8 @@
 //! quinn reads until the socket reports that it is empty, and only then processes what has arrived. But on Linux, a
 //! read that returns fewer datagrams than there was room for has emptied the socket. This socket reports so at once,
 //! which saves a system call for each wake-up: one in each hop of a write.
+//!
+//! The socket is [registered](super::readiness) for writing only while it is full, which saves a wake-up for each send.
 
 use std::fmt;
 use std::future::Future;
@@ -11,8 +13,9 @@ use std::net::{IpAddr, Ipv6Addr, SocketAddr, UdpSocket};
 use std::path::Path;
 use std::pin::Pin;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::task::{Context, Poll, ready};
+use std::time::Duration;
 
 use quinn::udp::{RecvMeta, Transmit, UdpSocketState};
 use quinn::{AsyncUdpSocket, Endpoint, EndpointConfig, ServerConfig, TokioRuntime, UdpPoller};
@@ -20,6 +23,7 @@ use socket2::{Domain, Protocol, Socket, Type};
 use tokio::io::Interest;
 
 use crate::quic::error::NetError;
+use crate::quic::readiness::Readiness;
 use crate::quic::reset::ResetKeys;
 
 /// Whether a read returns all datagrams that have arrived, as far as there is room. On other systems it may return one
@@ -29,6 +33,8 @@ const READS_ALL: bool = cfg!(target_os = "linux");
 const TOLERATED: u32 = 16;
 /// Most bytes of datagrams that the kernel joins into one message.
 const JOINED: usize = 64 << 10;
+/// Pause before the next send on a full socket that cannot be waited for, as when the process has no file descriptor left.
+const FULL_PAUSE: Duration = Duration::from_millis(1);
 
 /// Binds `address` with buffers of `buffer` bytes, or as much as the kernel allows. If it allows less, that is logged
 /// as a warning for a [`Role::Node`] only.
@@ -115,7 +121,10 @@ pub(crate) fn endpoint_config(data_dir: Option<&Path>, max_udp_payload: u16) -> 
 /// A socket on the current tokio runtime.
 #[derive(Debug)]
 struct QuicSocket {
-    socket: tokio::net::UdpSocket,
+    socket: Arc<UdpSocket>,
+    readable: Readiness,
+    /// A send has found no room, and nobody has waited for room since.
+    is_full: AtomicBool,
     state: UdpSocketState,
     /// Most datagrams in one send call. The value in `state` falls to 1 for good after a send to or from an invalid
     /// address, and a stranger can cause one.
@@ -131,12 +140,24 @@ impl QuicSocket {
     fn new(socket: UdpSocket, payload: usize, source: Option<IpAddr>) -> io::Result<Arc<Self>> {
         let state = UdpSocketState::new((&socket).into())?;
         let segments = AtomicUsize::new(state.max_gso_segments());
-        Ok(Arc::new(QuicSocket { socket: tokio::net::UdpSocket::from_std(socket)?, state, segments, payload, source }))
+        let socket = Arc::new(socket);
+        let readable = Readiness::new(socket.clone(), Interest::READABLE)?;
+        Ok(Arc::new(QuicSocket { socket, readable, is_full: false.into(), state, segments, payload, source }))
+    }
+
+    /// Waits until the socket probably takes more.
+    async fn room(&self) {
+        let writable =
+            async { Readiness::new(Arc::new(self.socket.try_clone()?), Interest::WRITABLE)?.writable().await };
+        if writable.await.is_err() {
+            tokio::time::sleep(FULL_PAUSE).await;
+        }
+        self.is_full.store(false, Ordering::Relaxed);
     }
 
     /// Errors other than a full socket lose what was to be sent, as the network does.
     fn send_now(&self, transmit: &Transmit<'_>) -> io::Result<()> {
-        let socket = || (&self.socket).into();
+        let socket = || (&*self.socket).into();
         // `send` logs errors, once in a while.
         let Some(size) = transmit.segment_size else { return self.state.send(socket(), transmit) };
         match self.state.try_send(socket(), transmit) {
@@ -164,7 +185,11 @@ impl AsyncUdpSocket for QuicSocket {
     fn try_send(&self, transmit: &Transmit<'_>) -> io::Result<()> {
         let source = || self.source.filter(|source| reaches(*source, transmit.destination.ip()));
         let transmit = Transmit { src_ip: transmit.src_ip.or_else(source), ..transmit.clone() };
-        self.socket.try_io(Interest::WRITABLE, || self.send_now(&transmit))
+        let sent = self.send_now(&transmit);
+        if sent.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::WouldBlock) {
+            self.is_full.store(true, Ordering::Relaxed);
+        }
+        sent
     }
 
     fn poll_recv(
@@ -175,10 +200,10 @@ impl AsyncUdpSocket for QuicSocket {
     ) -> Poll<io::Result<usize>> {
         let mut failures = 0;
         loop {
-            ready!(self.socket.poll_recv_ready(cx))?;
+            ready!(self.readable.poll_readable(cx))?;
             let mut last = None;
-            let received = self.socket.try_io(Interest::READABLE, || {
-                let count = self.state.recv((&self.socket).into(), bufs, meta)?;
+            let received = self.readable.try_read(|| {
+                let count = self.state.recv((&*self.socket).into(), bufs, meta)?;
                 // quinn passes no more buffers than one `recv` can fill (32).
                 if READS_ALL && count < bufs.len() {
                     // This tells tokio that the socket is empty. A datagram that arrives after the read makes it ready
@@ -219,20 +244,20 @@ impl AsyncUdpSocket for QuicSocket {
 /// Waits, for one task, until the socket takes more.
 struct Writable {
     socket: Arc<QuicSocket>,
-    waiting: Option<Pin<Box<dyn Future<Output = io::Result<()>> + Send + Sync>>>,
+    waiting: Option<Pin<Box<dyn Future<Output = ()> + Send + Sync>>>,
 }
 
 impl UdpPoller for Writable {
     fn poll_writable(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         // QUIC asks before each send, and nearly always there is room: that needs no future, and no allocation.
-        if self.waiting.is_none() && self.socket.socket.try_io(Interest::WRITABLE, || Ok(())).is_ok() {
+        if self.waiting.is_none() && !self.socket.is_full.load(Ordering::Relaxed) {
             return Poll::Ready(Ok(()));
         }
         let socket = self.socket.clone();
-        let waiting = self.waiting.get_or_insert_with(|| Box::pin(async move { socket.socket.writable().await }));
-        let result = ready!(waiting.as_mut().poll(cx));
+        let waiting = self.waiting.get_or_insert_with(|| Box::pin(async move { socket.room().await }));
+        ready!(waiting.as_mut().poll(cx));
         self.waiting = None;
-        Poll::Ready(result)
+        Poll::Ready(Ok(()))
     }
 }
 
@@ -274,7 +299,6 @@ mod tests {
     #[tokio::test]
     async fn an_invalid_address_does_not_slow_down_everybody_else() {
         let socket = QuicSocket::new(UdpSocket::bind("0.0.0.0:0").unwrap(), 1200, None).unwrap();
-        socket.socket.writable().await.unwrap();
         let receiver = UdpSocket::bind("127.0.0.1:0").unwrap();
         let to =
             |destination, contents| Transmit { destination, ecn: None, contents, segment_size: None, src_ip: None };
@@ -301,7 +325,6 @@ mod tests {
     #[tokio::test]
     async fn nothing_is_overlooked_whether_a_read_empties_the_socket_or_not() {
         let socket = QuicSocket::new(UdpSocket::bind("127.0.0.1:0").unwrap(), 1200, None).unwrap();
-        socket.socket.writable().await.unwrap();
         let sender = UdpSocket::bind("127.0.0.1:0").unwrap();
         let to = socket.local_addr().unwrap();
         for burst in [1, 2, 3, 4, 5, 8, 9] {
@@ -326,7 +349,22 @@ mod tests {
         let mut has_room =
             || poller.as_mut().poll_writable(&mut Context::from_waker(std::task::Waker::noop())).is_ready();
         assert!(has_room());
-        socket.socket.try_io(Interest::WRITABLE, || Err::<(), _>(io::ErrorKind::WouldBlock.into())).unwrap_err();
+        socket.is_full.store(true, Ordering::Relaxed);
         assert!(!has_room());
+        testkit::soon("there is room", poll_fn(|cx| poller.as_mut().poll_writable(cx))).await.unwrap();
+        assert!(!socket.is_full.load(Ordering::Relaxed));
+    }
+
+    /// On loopback a packet has left when the send returns, so the runtime would see its event before the timer's.
+    #[cfg(target_os = "linux")]
+    #[tokio::test]
+    async fn a_send_does_not_wake_the_runtime() {
+        let socket = QuicSocket::new(UdpSocket::bind("127.0.0.1:0").unwrap(), 1200, None).unwrap();
+        let receiver = UdpSocket::bind("127.0.0.1:0").unwrap();
+        let destination = receiver.local_addr().unwrap();
+        socket
+            .try_send(&Transmit { destination, ecn: None, contents: &[1], segment_size: None, src_ip: None })
+            .unwrap();
+        assert!(tokio::time::timeout(Duration::from_millis(10), socket.readable.writable()).await.is_err());
     }
 }
