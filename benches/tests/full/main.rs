@@ -18,7 +18,7 @@ fn figure(trial: &str, flags: &[&str], row: &str, column: usize) -> f64 {
 
 #[test]
 fn replicas_take_commands_at_a_follower() {
-    let flags = ["--tasks", "4", "--seconds", "0.5", "--repetitions", "2"];
+    let flags = ["--tasks", "4", "--seconds", "0.5", "--repetitions", "2", "--state-mb", "1"];
     assert!(figure("submit", &flags, "submit at a follower", 1) > 0.0);
 }
 

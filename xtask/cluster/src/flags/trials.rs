@@ -163,7 +163,7 @@ impl ClientKind {
     }
 }
 
-/// `Replica::submit` at the leader and at a follower, and `Remote::submit`, beside proposed bytes (1 to 2 minutes)
+/// `Replica::submit` at the leader and at a follower, and `Remote::submit`, beside proposed bytes; and during snapshots (3 minutes)
 #[derive(Debug, clap::Args)]
 pub struct SubmitArgs {
     #[command(flatten)]
@@ -180,6 +180,9 @@ pub struct SubmitArgs {
     /// Let the application use the agreed time
     #[arg(long)]
     pub time: bool,
+    /// Megabytes of the state whose snapshots are timed; the process takes up to five times as much memory
+    #[arg(long, default_value_t = 100, value_parser = clap::value_parser!(u32).range(1..=4000))]
+    pub state_mb: u32,
 }
 
 /// Durable appends to a log of each engine, beside a plain file (half a minute)
