@@ -263,7 +263,7 @@ mod tests {
             copied.snapshot().write_to(&mut from_copy).unwrap();
             Text::<false> { text }.snapshot().write_to(&mut at_once).unwrap();
             assert_eq!(from_copy, at_once);
-            let error = copied.snapshot().write_to(&mut &mut [0; 5][..]).unwrap_err();
+            let error = copied.snapshot().write_to(&mut io::Cursor::new([0; 5])).unwrap_err();
             assert_eq!(error.kind(), io::ErrorKind::WriteZero);
         }
     }

@@ -50,8 +50,8 @@ enum Wiring {
 /// The handle of a running node.
 #[derive(Clone)]
 enum Running {
-    Raft(Raft),
-    Node(Node),
+    Raft(Box<Raft>),
+    Node(Box<Node>),
 }
 
 impl Running {
@@ -205,26 +205,26 @@ impl Nodes {
 
     /// Takes over a node that the test has started with a storage or a transport of its own.
     pub fn adopt_raft(&self, raft: Raft) -> Raft {
-        self.running.lock().insert(raft.id(), Running::Raft(raft.clone()));
+        self.running.lock().insert(raft.id(), Running::Raft(Box::new(raft.clone())));
         raft
     }
 
     /// As [`adopt_raft`](Self::adopt_raft), for a node with many groups.
     pub fn adopt_node(&self, node: Node) -> Node {
-        self.running.lock().insert(node.id(), Running::Node(node.clone()));
+        self.running.lock().insert(node.id(), Running::Node(Box::new(node.clone())));
         node
     }
 
     /// A running node with one group.
     pub fn raft(&self, id: NodeId) -> Raft {
         let Some(Running::Raft(raft)) = self.running.lock().get(&id).cloned() else { panic!("no `Raft` {id} runs") };
-        raft
+        *raft
     }
 
     /// A running node with many groups.
     pub fn node(&self, id: NodeId) -> Node {
         let Some(Running::Node(node)) = self.running.lock().get(&id).cloned() else { panic!("no `Node` {id} runs") };
-        node
+        *node
     }
 
     fn ids(&self) -> Vec<NodeId> {
