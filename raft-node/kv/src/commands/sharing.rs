@@ -1,4 +1,4 @@
-//! Decoding the large values of puts and of replies without a copy. Each node decodes a command several times.
+//! Decoding puts, and the values in replies, without a copy. Each node decodes a command several times.
 //!
 //! A decoder sees only a slice. So whoever owns the bytes of a message leaves them on its thread for a while.
 
@@ -7,14 +7,14 @@ use std::cell::RefCell;
 use bytes::Bytes;
 use serde::{Deserialize as _, Deserializer};
 
-/// A shorter value is copied faster than it is shared.
-const LEAST_SHARED: usize = 4 << 10;
+/// The parts of a shorter message are copied faster than they are shared.
+const LEAST_SHARED: usize = 1 << 10;
 
 thread_local! {
     static SHARED: RefCell<Option<Bytes>> = const { RefCell::new(None) };
 }
 
-/// Runs `work`, in which the large values that are decoded from `encoded` keep its memory alive. `owned` gives the same
+/// Runs `work`, in which the puts and values that are decoded from `encoded` keep its memory alive. `owned` gives the same
 /// bytes with their owner.
 #[inline]
 pub(crate) fn sharing<T>(encoded: &[u8], owned: impl FnOnce() -> Option<Bytes>, work: impl FnOnce() -> T) -> T {
@@ -28,9 +28,6 @@ pub(crate) fn sharing<T>(encoded: &[u8], owned: impl FnOnce() -> Option<Bytes>, 
 
 pub(super) fn shared_or_copied<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Bytes, D::Error> {
     let value = <&[u8]>::deserialize(deserializer)?;
-    if value.len() < LEAST_SHARED {
-        return Ok(Bytes::copy_from_slice(value));
-    }
     let has_value = |shared: &&Bytes| {
         let (whole, part) = (shared.as_ptr_range(), value.as_ptr_range());
         whole.start <= part.start && part.end <= whole.end
@@ -52,14 +49,14 @@ mod tests {
     }
 
     #[test]
-    fn only_large_values_of_the_shared_bytes_are_not_copied() {
-        for (length, is_large) in [(LEAST_SHARED - 1, false), (LEAST_SHARED, true)] {
+    fn only_a_long_command_in_the_shared_bytes_is_not_copied() {
+        for (length, is_large) in [(LEAST_SHARED / 2, false), (LEAST_SHARED, true)] {
             let put = Put::new("key", vec![7; length]);
             let [encoded, other] = [(); 2].map(|()| encode(&put));
             let is_shared = |bytes: &Bytes| {
                 let decoded: Put = decode(bytes).unwrap();
                 assert_eq!(decoded, put);
-                bytes.as_ptr_range().contains(&decoded.value.as_ptr())
+                [decoded.key, decoded.value].iter().all(|part| bytes.as_ptr_range().contains(&part.as_ptr()))
             };
             let within = sharing(&encoded, || Some(encoded.clone()), || [is_shared(&encoded), is_shared(&other)]);
             assert_eq!(within, [is_large, false]);

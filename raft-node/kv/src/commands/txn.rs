@@ -5,6 +5,7 @@ use std::cmp::Ordering;
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
+use foldhash::{HashSet, HashSetExt as _};
 use serde::{Deserialize, Deserializer, Serialize, de};
 
 use super::sharing::shared_or_copied;
@@ -78,6 +79,7 @@ pub enum Op {
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Put {
+    #[serde(deserialize_with = "shared_or_copied")]
     pub key: Bytes,
     #[serde(deserialize_with = "shared_or_copied")]
     pub value: Bytes,
@@ -207,8 +209,10 @@ impl Txn {
     /// Checks the [limits](Self::check_limits), and that no choice of branches changes a key twice.
     pub fn check(&self, max_operations: usize) -> Result<(), Failure> {
         self.check_limits(max_operations)?;
-        let is_lone = |ops: &[Op]| matches!(ops, [] | [Op::Range(_) | Op::Put(_) | Op::Delete { .. }]);
-        if is_lone(&self.success) && is_lone(&self.failure) { Ok(()) } else { Writes::of_txn(self).map(drop) }
+        if is_plainly_distinct(&self.success) && is_plainly_distinct(&self.failure) {
+            return Ok(());
+        }
+        Writes::of_txn(self).map(drop)
     }
 
     /// There may be so many comparisons, or operations in one branch. A nested transaction gets what those around it have
@@ -232,6 +236,20 @@ impl Txn {
             Op::Txn(txn) => txn.check_shape(most - widest, depth - 1, total),
         })
     }
+}
+
+/// Whether a branch is one simple operation, or has only reads and puts of different keys. Most are, and finding that
+/// out needs no order of the keys.
+fn is_plainly_distinct(ops: &[Op]) -> bool {
+    if matches!(ops, [] | [Op::Range(_) | Op::Put(_) | Op::Delete { .. }]) {
+        return true;
+    }
+    let mut keys = HashSet::with_capacity(ops.len());
+    ops.iter().all(|op| match op {
+        Op::Range(_) => true,
+        Op::Put(put) => keys.insert(&put.key[..]),
+        Op::Delete { .. } | Op::Txn(_) => false,
+    })
 }
 
 /// What some operations may put and delete. Deletes may overlap: the later one finds nothing.

@@ -474,7 +474,7 @@ impl StateMachine for KvStore {
     }
 }
 
-/// Runs `work`, which decodes one of these entries without a copy of its large values.
+/// Runs `work`, which decodes one of these entries without a copy of its keys and values.
 #[inline]
 fn sharing<T>(entries: &Entries, entry: &EntryRef<'_>, work: impl FnOnce() -> T) -> T {
     let owned = || entries.segments().iter().find_map(|segment| segment.payload(entry.index));
