@@ -1,6 +1,7 @@
 //! Finding a key: in the buffers, among what was read lately, in what RocksDB has in memory, or on the disk.
 
 use rocksdb::{ErrorKind, ReadOptions, ReadTier};
+use smallvec::SmallVec;
 
 use super::Backend;
 use super::record::{Record, Value};
@@ -31,8 +32,14 @@ pub(super) fn is_out_of_reach(error: &rocksdb::Error) -> bool {
     error.kind() == ErrorKind::Incomplete
 }
 
-fn joined((first, rest): (u64, &[u8])) -> Vec<u8> {
-    [&first.to_be_bytes(), rest].concat()
+/// A copy of a key's record. It needs no allocation if the value is separate.
+pub(crate) type RecordCopy = SmallVec<u8, 40>;
+
+fn joined((first, rest): (u64, &[u8])) -> RecordCopy {
+    let mut copy = RecordCopy::with_capacity(size_of::<u64>() + rest.len());
+    copy.extend_from_slice_copy(&first.to_be_bytes());
+    copy.extend_from_slice_copy(rest);
+    copy
 }
 
 impl Backend {
@@ -96,11 +103,7 @@ impl Backend {
             return Ok(Some(found(known.value())));
         }
         data_key(self.space, key, &mut self.key);
-        let stored = match reach {
-            Reach::Disk => self.db.get_pinned(&self.key),
-            Reach::Memory => self.db.get_pinned_opt(&self.key, &self.at_hand),
-        };
-        match stored {
+        match self.db.get_pinned_opt(&self.key, self.read_options(reach)) {
             Err(error) if reach == Reach::Memory && is_out_of_reach(&error) => Ok(None),
             Err(error) => Err(self.database("reading a key", error)),
             Ok(stored) => {
@@ -112,6 +115,18 @@ impl Backend {
                 Ok(Some(found(value)))
             }
         }
+    }
+
+    pub(super) fn read_options(&self, reach: Reach) -> &ReadOptions {
+        match reach {
+            Reach::Memory => &self.at_hand,
+            Reach::Disk => &self.anywhere,
+        }
+    }
+
+    /// Whether the newest change of a key is a delete in one of the buffers.
+    pub(crate) fn is_deleted_in_buffers(&self, key: &[u8]) -> bool {
+        self.changed(key) == Some(None)
     }
 
     /// The newest change of a key, if it is in one of the buffers.
@@ -154,9 +169,9 @@ impl Backend {
     }
 
     /// A copy of a key's present record.
-    pub(crate) fn stored(&self, key: &[u8]) -> Result<Option<Vec<u8>>, KvError> {
+    pub(crate) fn stored(&self, key: &[u8]) -> Result<Option<RecordCopy>, KvError> {
         if let Some(change) = self.changed(key) {
-            return Ok(change.map(<[u8]>::to_vec));
+            return Ok(change.map(RecordCopy::from));
         }
         match self.known(key) {
             Some(known) => Ok(known.value().map(joined)),
@@ -165,7 +180,7 @@ impl Backend {
     }
 
     /// The same for a key that is likely to be needed again.
-    pub(crate) fn remembered(&mut self, key: &[u8]) -> Result<Option<Vec<u8>>, KvError> {
+    pub(crate) fn remembered(&mut self, key: &[u8]) -> Result<Option<RecordCopy>, KvError> {
         Ok(self.look_up(key, Reach::Disk, true, |found| found.map(joined))?.flatten())
     }
 
@@ -175,9 +190,9 @@ impl Backend {
     }
 
     /// The record of a user's key as it was last written out, whatever the buffers have.
-    pub(crate) fn flushed_record(&self, key: &[u8]) -> Result<Option<Vec<u8>>, KvError> {
-        let stored = self.db.get_pinned(self.stored_key(DATA, key)).map_err(|e| self.database("reading a key", e))?;
-        Ok(stored.as_deref().map(<[u8]>::to_vec))
+    pub(crate) fn flushed_record(&self, key: &[u8]) -> Result<Option<RecordCopy>, KvError> {
+        let stored = self.db.get_pinned_opt(self.stored_key(DATA, key), self.read_options(Reach::Disk));
+        Ok(stored.map_err(|e| self.database("reading a key", e))?.as_deref().map(RecordCopy::from))
     }
 
     fn split<'v>(&self, stored: &'v [u8]) -> Result<(u64, &'v [u8]), KvError> {

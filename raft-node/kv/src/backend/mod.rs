@@ -92,6 +92,8 @@ pub(super) struct Backend {
     options: KvOptions,
     /// For reads of what RocksDB has in memory, and nothing else.
     at_hand: ReadOptions,
+    /// For all other lookups. The bindings would allocate the defaults for each.
+    anywhere: ReadOptions,
     /// A key or a record under construction; kept for its capacity.
     key: Vec<u8>,
 }
@@ -129,6 +131,7 @@ impl Backend {
             ahead: head_start(identity.node, GroupId::FIRST),
             options: options.clone(),
             at_hand: lookup::at_hand(),
+            anywhere: ReadOptions::default(),
             key: Vec::new(),
         };
         (backend.space, backend.restored) = backend.read_space()?;
@@ -246,6 +249,6 @@ impl Backend {
 /// The database's key for one under a tag in this space.
 fn stored_key(space: GroupId, tag: u8, key: &[u8]) -> SmallVec<u8, 128> {
     let mut stored = SmallVec::from(&group_key(space, tag));
-    stored.extend(key);
+    stored.extend_from_slice_copy(key);
     stored
 }

@@ -71,11 +71,11 @@ impl<'a> Record<'a> {
         let (mut first, mut numbers) = (mod_revision.cast_unsigned(), Numbers::new());
         if (create_revision, version, lease) != (mod_revision, 1, 0) {
             first |= LONG;
-            numbers.extend([create_revision, version, lease].map(i64::to_be_bytes).as_flattened());
+            numbers.extend_from_slice_copy([create_revision, version, lease].map(i64::to_be_bytes).as_flattened());
         }
         if let Value::Separate { number, length } = value {
             first |= SEPARATE;
-            numbers.extend([number, length].map(u32::to_be_bytes).as_flattened());
+            numbers.extend_from_slice_copy([number, length].map(u32::to_be_bytes).as_flattened());
         }
         (first, numbers, self.inline_value())
     }

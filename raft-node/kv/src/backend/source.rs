@@ -1,6 +1,7 @@
 //! What a read of a range needs. The [`Backend`] has it, and so has a [view](super::View) on another thread.
 
 use super::fetch::Fetched;
+use super::lookup::RecordCopy;
 use super::values::cache_if_short;
 use super::{Backend, Bounds, KnownGaps, Reach, Record, Replaced, Tag, Value, ValueLocation, Visited};
 use crate::base::error::KvError;
@@ -85,7 +86,7 @@ impl Source for Backend {
     }
 
     fn stored(&self, key: &[u8]) -> Result<Option<Vec<u8>>, KvError> {
-        Backend::stored(self, key)
+        Ok(Backend::stored(self, key)?.map(RecordCopy::into_vec))
     }
 
     fn tagged(&self, tag: Tag, key: &[u8]) -> Result<Option<Vec<u8>>, KvError> {

@@ -58,12 +58,7 @@ impl Backend {
         if let Some(change) = self.buffered(tag, key) {
             return Ok(Some(found(change)));
         }
-        let tag = tag.byte();
-        let stored = match reach {
-            Reach::Disk => self.db.get_pinned(self.stored_key(tag, key)),
-            Reach::Memory => self.db.get_pinned_opt(self.stored_key(tag, key), &self.at_hand),
-        };
-        match stored {
+        match self.db.get_pinned_opt(self.stored_key(tag.byte(), key), self.read_options(reach)) {
             Ok(stored) => Ok(Some(found(stored.as_deref()))),
             Err(error) if reach == Reach::Memory && is_out_of_reach(&error) => Ok(None),
             Err(error) => Err(self.database("reading a key", error)),

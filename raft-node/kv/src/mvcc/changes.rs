@@ -7,7 +7,7 @@ use bytes::Bytes;
 use super::layout::Undo;
 use super::scan::{SLICE_BYTES, SLICE_KEYS, SLICE_RECORDS};
 use super::{Mvcc, Stop};
-use crate::backend::{Backend, Record, Tag};
+use crate::backend::{Backend, Record, Source, Tag};
 use crate::base::error::KvError;
 use crate::base::feed::{BATCH_BYTES, Batch, Detail};
 use crate::commands::{Change, ChangeId, ChangeSlice, Changes, Failure, KeyRange, KeySet, KeyValue};
@@ -128,7 +128,7 @@ impl Mvcc {
         {
             return Ok(Change { current, previous });
         }
-        let stored = self.scanner(backend).undone(undo.key, backend.stored(undo.key)?, id.revision)?;
+        let stored = self.scanner(backend).undone(undo.key, Source::stored(backend, undo.key)?, id.revision)?;
         let record = backend.decode(stored.as_deref())?.filter(|record| record.mod_revision == id.revision);
         let record = record.ok_or_else(|| backend.damaged("a value is missing in its history"))?;
         Ok(Change { current: backend.key_value(undo.key, record)?, previous })

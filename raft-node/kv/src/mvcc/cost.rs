@@ -61,7 +61,7 @@ impl Mvcc {
                 Op::Put(put) => self.estimate_put(backend, put, estimate)?,
                 Op::Delete { keys, .. } => {
                     let Estimate { deleted, deletes_too_much, work, .. } = estimate;
-                    *deletes_too_much |= is_too_large(self.touch(backend, keys, false, deleted, work))?;
+                    *deletes_too_much |= is_too_large(self.touch(backend, keys, deleted, work))?;
                 }
                 Op::Txn(nested) => self.estimate(backend, nested, estimate)?,
             }

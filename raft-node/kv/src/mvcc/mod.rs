@@ -16,6 +16,7 @@ mod past;
 mod range;
 mod scan;
 mod sweep;
+mod targets;
 mod txn;
 mod work;
 

@@ -4,9 +4,14 @@
 
 use std::ops::ControlFlow::{Break, Continue};
 
+use bytes::Bytes;
+use smallvec::SmallVec;
+
+use super::scan::{Item, SLICE_KEYS};
+use super::targets::Targets;
 use super::work::Work;
 use super::{Mvcc, Stop};
-use crate::backend::{Backend, Record, Visited};
+use crate::backend::{Backend, Record, ValueLocation, Visited};
 use crate::base::error::KvError;
 use crate::commands::{
     Compare, Failure, Field, KEY_WORK, KeyRange, KeyValue, MAX_REPLY, MAX_WORK, Op, OpReply, Put, Range, RangeReply,
@@ -17,7 +22,7 @@ use crate::commands::{
 /// node keeps the others in memory for a while, and writes them once more: so it is less while the disks are full.
 pub(super) const MAX_TOUCHED: u64 = 256 << 20;
 const MAX_TOUCHED_WHEN_FULL: u64 = 16 << 20;
-/// So many puts cannot replace too much, which spares them a lookup.
+/// The puts among so few operations do not count as touching their keys. Every version must agree on that.
 const FEW_PUTS: usize = 16;
 /// Most bytes of the replies of one batch of entries, beyond which only short ones are made.
 const MAX_REPLIES: usize = 256 << 20;
@@ -27,9 +32,24 @@ const SHORT_REPLY: usize = 64 << 10;
 #[derive(Default)]
 struct Plan<'a> {
     /// The outcome of each transaction, in the order in which they begin.
-    outcomes: Vec<bool>,
-    ops: Vec<&'a Op>,
+    outcomes: SmallVec<bool, 8>,
+    ops: SmallVec<&'a Op, 8>,
     touched: u64,
+}
+
+/// A transaction that has been checked, and how far it has been carried out.
+struct Script<'a> {
+    outcomes: std::slice::Iter<'a, bool>,
+    targets: &'a Targets,
+    writes_done: usize,
+}
+
+impl<'a> Script<'a> {
+    /// The keys that the next write has found, with their records.
+    fn next_targets(&mut self) -> impl Iterator<Item = (&'a [u8], &'a [u8])> + use<'a> {
+        self.writes_done += 1;
+        self.targets.of_write(self.writes_done - 1)
+    }
 }
 
 /// The reply that is being made.
@@ -47,6 +67,11 @@ impl Reply {
         self.is_made &= self.bytes <= self.most_bytes;
         self.is_made
     }
+
+    /// The same for a key with its record and value.
+    fn add_key(&mut self, key: &[u8], record: Record<'_>) -> bool {
+        self.add(key.len() + record.value_len() + KeyValue::OVERHEAD)
+    }
 }
 
 fn holds(backend: &Backend, compare: &Compare, key: &[u8], record: Record<'_>) -> Result<bool, KvError> {
@@ -59,6 +84,11 @@ fn holds(backend: &Backend, compare: &Compare, key: &[u8], record: Record<'_>) -
         Field::Lease => record.lease.cmp(&compare.number),
     };
     Ok(compare.relation.admits(order))
+}
+
+/// The bytes of a record's value that count as touched.
+fn touched_length(record: Record<'_>, reads_value: bool) -> usize {
+    if reads_value { record.value_len() } else { record.inline_value().len() }
 }
 
 impl Mvcc {
@@ -93,22 +123,7 @@ impl Mvcc {
     ) -> Result<TxnReply, Stop> {
         let mut plan = Plan::default();
         self.plan(backend, txn, &mut plan, &mut work)?;
-        for op in &plan.ops {
-            match op {
-                Op::Put(put) if (put.keeps_value || put.keeps_lease) && backend.stored(&put.key)?.is_none() => {
-                    return Err(Failure::KeyNotFound.into());
-                }
-                Op::Put(put) => {
-                    self.check_lease(put.lease)?;
-                    if plan.ops.len() > FEW_PUTS {
-                        let keys = KeyRange::one(put.key.clone());
-                        self.touch(backend, &keys, put.keeps_value, &mut plan.touched, &mut work)?;
-                    }
-                }
-                Op::Delete { keys, .. } => self.touch(backend, keys, false, &mut plan.touched, &mut work)?,
-                Op::Range(_) | Op::Txn(_) => {}
-            }
-        }
+        let targets = self.check_writes(backend, &mut plan, &mut work)?;
         for op in &plan.ops {
             if let Op::Range(range) = op
                 && range.revision != 0
@@ -120,13 +135,53 @@ impl Mvcc {
         let mut reply = Reply { is_made: is_wanted, bytes: 0, most_bytes };
         // From here on the limit only ends the reads.
         work.allow(MAX_WORK);
-        let done = self.run(backend, txn, &mut plan.outcomes.into_iter(), &mut reply, &mut work)?;
+        let mut script = Script { outcomes: plan.outcomes.iter(), targets: &targets, writes_done: 0 };
+        let done = self.run(backend, txn, &mut script, &mut reply, &mut work)?;
         if txn.may_write() {
             self.reply_bytes += reply.bytes;
         } else {
             work.left()?;
         }
         if reply.is_made == is_wanted { Ok(done) } else { Err(Failure::ReplyTooLarge.into()) }
+    }
+
+    /// Checks the puts and deletes of a plan, and finds what they replace.
+    fn check_writes(&self, backend: &mut Backend, plan: &mut Plan<'_>, work: &mut Work) -> Result<Targets, Stop> {
+        let mut targets = Targets::default();
+        for op in &plan.ops {
+            match op {
+                Op::Put(put) => {
+                    let stored = backend.stored(&put.key)?;
+                    if (put.keeps_value || put.keeps_lease) && stored.is_none() {
+                        return Err(Failure::KeyNotFound.into());
+                    }
+                    self.check_lease(put.lease)?;
+                    if let Some(stored) = &stored {
+                        if plan.ops.len() > FEW_PUTS {
+                            let length = touched_length(backend.record(stored)?, put.keeps_value);
+                            plan.touched += change_bytes(put.key.len(), length);
+                            if plan.touched > self.most_touched() {
+                                return Err(Failure::RangeTooLarge.into());
+                            }
+                        }
+                        targets.add(&put.key, stored);
+                    }
+                }
+                Op::Delete { keys, .. } => {
+                    self.each_key(backend, keys, false, &mut plan.touched, work, |_, key, stored| {
+                        targets.add(key, stored);
+                        Ok(Continue(()))
+                    })?;
+                }
+                Op::Range(_) | Op::Txn(_) => continue,
+            }
+            targets.end_write();
+        }
+        Ok(targets)
+    }
+
+    fn most_touched(&self) -> u64 {
+        if self.is_full() { MAX_TOUCHED_WHEN_FULL } else { MAX_TOUCHED }
     }
 
     fn check_lease(&self, lease: i64) -> Result<(), Failure> {
@@ -157,9 +212,9 @@ impl Mvcc {
     ) -> Result<bool, Stop> {
         let mut is_empty = true;
         let reads_values = compare.field == Field::Value;
-        let fails = self.each_key(backend, &compare.keys, reads_values, touched, work, |backend, key, record| {
+        let fails = self.each_key(backend, &compare.keys, reads_values, touched, work, |backend, key, stored| {
             is_empty = false;
-            Ok(if holds(backend, compare, key, record)? { Continue(()) } else { Break(()) })
+            Ok(if holds(backend, compare, key, backend.record(stored)?)? { Continue(()) } else { Break(()) })
         })?;
         Ok(if is_empty { !reads_values && holds(backend, compare, &[], Record::default())? } else { !fails })
     }
@@ -169,14 +224,13 @@ impl Mvcc {
         &self,
         backend: &mut Backend,
         keys: &KeyRange,
-        reads_values: bool,
         touched: &mut u64,
         work: &mut Work,
     ) -> Result<(), Stop> {
-        self.each_key(backend, keys, reads_values, touched, work, |_, _, _| Ok(Continue(()))).map(drop)
+        self.each_key(backend, keys, false, touched, work, |_, _, _| Ok(Continue(()))).map(drop)
     }
 
-    /// The same, and it shows these keys to `visit`. Returns whether that broke off.
+    /// The same, and it shows these keys and their records to `visit`. Returns whether that broke off.
     fn each_key(
         &self,
         backend: &mut Backend,
@@ -184,18 +238,18 @@ impl Mvcc {
         reads_values: bool,
         touched: &mut u64,
         work: &mut Work,
-        mut visit: impl FnMut(&Backend, &[u8], Record<'_>) -> Visited<()>,
+        mut visit: impl FnMut(&Backend, &[u8], &[u8]) -> Visited<()>,
     ) -> Result<bool, Stop> {
-        let most = if self.is_full() { MAX_TOUCHED_WHEN_FULL } else { MAX_TOUCHED };
+        let most = self.most_touched();
         let most_seen = work.left()?;
         let mut seen = 0;
         let mut count = |backend: &Backend, key: &[u8], stored: &[u8]| {
             let record = backend.record(stored)?;
             let searches = reads_values && record.value_id().is_some();
-            let length = if searches { record.value_len() } else { record.inline_value().len() };
+            let length = touched_length(record, reads_values);
             *touched += change_bytes(key.len(), length);
             seen += KEY_WORK + (key.len() + length) as u64 + if searches { SEARCH_WORK } else { 0 };
-            if *touched > most || seen > most_seen { Ok(Break(())) } else { visit(backend, key, record) }
+            if *touched > most || seen > most_seen { Ok(Break(())) } else { visit(backend, key, stored) }
         };
         let broke_off = if keys.is_one() {
             work.add(SEARCH_WORK);
@@ -214,17 +268,22 @@ impl Mvcc {
         &mut self,
         backend: &mut Backend,
         txn: &Txn,
-        outcomes: &mut impl Iterator<Item = bool>,
+        script: &mut Script<'_>,
         reply: &mut Reply,
         work: &mut Work,
     ) -> Result<TxnReply, KvError> {
-        let mut all = TxnReply { succeeded: outcomes.next() == Some(true), replies: Vec::new() };
+        let mut all = TxnReply { succeeded: script.outcomes.next() == Some(&true), replies: Vec::new() };
         for op in txn.branch(all.succeeded) {
             let done = match op {
                 Op::Range(range) => OpReply::Range(self.read(backend, range, reply, work)?),
-                Op::Put(put) => self.put(backend, put, reply, work)?,
-                Op::Delete { keys, with_previous } => self.delete(backend, keys, *with_previous, reply, work)?,
-                Op::Txn(nested) => OpReply::Txn(self.run(backend, nested, outcomes, reply, work)?),
+                Op::Put(put) => {
+                    let replaced = script.next_targets().next().map(|(_, stored)| stored);
+                    self.put(backend, put, replaced, reply, work)?
+                }
+                Op::Delete { with_previous, .. } => {
+                    self.delete(backend, script.next_targets(), *with_previous, reply)?
+                }
+                Op::Txn(nested) => OpReply::Txn(self.run(backend, nested, script, reply, work)?),
             };
             if reply.is_made {
                 all.replies.push((self.state.revision, done));
@@ -256,57 +315,47 @@ impl Mvcc {
         &mut self,
         backend: &mut Backend,
         put: &Put,
+        replaced: Option<&[u8]>,
         reply: &mut Reply,
         work: &mut Work,
     ) -> Result<OpReply, KvError> {
         self.monitor.count_put();
-        let stored = backend.stored(&put.key)?;
-        let old = backend.decode(stored.as_deref())?;
+        let old = backend.decode(replaced)?;
         let kept = old.filter(|_| put.keeps_value).map(|old| backend.value(old)).transpose()?;
         let value = kept.as_ref().unwrap_or(&put.value);
         let lease = old.filter(|_| put.keeps_lease).map_or(put.lease, |old| old.lease);
-        self.change(backend, &put.key, stored.as_deref(), Some((value, lease)))?;
+        self.change(backend, &put.key, replaced, Some((value, lease)))?;
         work.has_put(&put.key);
-        Ok(OpReply::Put { previous: previous(backend, &put.key, old.filter(|_| put.with_previous), reply)? })
+        let old = old.filter(|old| put.with_previous && reply.add_key(&put.key, *old));
+        Ok(OpReply::Put { previous: old.map(|old| backend.key_value(&put.key, old)).transpose()? })
     }
 
-    fn delete(
+    fn delete<'a>(
         &mut self,
         backend: &mut Backend,
-        keys: &KeyRange,
+        targets: impl Iterator<Item = (&'a [u8], &'a [u8])>,
         with_previous: bool,
         reply: &mut Reply,
-        work: &mut Work,
     ) -> Result<OpReply, KvError> {
-        let mut found = Vec::new();
-        if keys.is_one() {
-            found.extend(backend.stored(&keys.start)?.map(|stored| (keys.start.to_vec(), stored)));
-        } else {
-            work.walk::<()>(backend, (&keys.start, keys.bound()), |key, stored| {
-                found.push((key.to_vec(), stored.to_vec()));
-                Ok(Continue(()))
-            })?;
-        }
-        let (deleted, mut all) = (found.len() as u64, Vec::new());
-        for (key, stored) in found {
-            self.change(backend, &key, Some(&stored), None)?;
-            let old = with_previous.then_some(backend.record(&stored)?);
-            all.extend(previous(backend, &key, old, reply)?);
+        let may_overlap = self.changes > 0;
+        let mut deleted = 0;
+        let mut previous = Vec::new();
+        for (key, stored) in targets {
+            if may_overlap && backend.is_deleted_in_buffers(key) {
+                continue;
+            }
+            self.change(backend, key, Some(stored), None)?;
+            deleted += 1;
+            let old = backend.record(stored)?;
+            if with_previous && reply.add_key(key, old) {
+                let key_value = old.to_key_value(key, Bytes::copy_from_slice(old.inline_value()));
+                previous.push(Item { key_value, place: ValueLocation::of(old) });
+            }
         }
         self.monitor.count_delete();
-        Ok(OpReply::Delete { deleted, previous: all })
+        if reply.is_made {
+            previous.chunks_mut(SLICE_KEYS).try_for_each(|items| self.scanner(backend).load(items))?;
+        }
+        Ok(OpReply::Delete { deleted, previous: previous.into_iter().map(|item| item.key_value).collect() })
     }
-}
-
-/// Adds a key's old record to the reply, if there is still one.
-fn previous(
-    backend: &Backend,
-    key: &[u8],
-    record: Option<Record<'_>>,
-    reply: &mut Reply,
-) -> Result<Option<KeyValue>, KvError> {
-    let Some(record) = record.filter(|record| reply.add(key.len() + record.value_len() + KeyValue::OVERHEAD)) else {
-        return Ok(None);
-    };
-    backend.key_value(key, record).map(Some)
 }

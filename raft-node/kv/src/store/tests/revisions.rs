@@ -2,14 +2,14 @@
 
 mod full;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Instant;
 
 use bytes::{Bytes, BytesMut};
 use raft_core::{EntryKind, LogIndex, Membership, NodeId, Segment, SnapshotMeta, Term};
 use raft_node_api::{Replies, StateMachine as _, Work};
 use rand::rngs::SmallRng;
-use rand::seq::IndexedRandom as _;
+use rand::seq::{IndexedRandom as _, SliceRandom as _};
 use rand::{RngExt as _, SeedableRng as _};
 use serde::de::DeserializeOwned;
 use tempfile::TempDir;
@@ -426,6 +426,18 @@ impl Dice {
         Txn { compare, success, failure }
     }
 
+    /// Deletes, which may overlap, and up to two dozen puts of other keys.
+    fn many_writes(&mut self) -> Txn {
+        let deleted: Vec<_> = (0..self.pick(&[0, 0, 2, 3])).map(|_| self.keys()).collect();
+        let mut keys: BTreeSet<_> = (0..self.pick(&[3, 50])).map(|_| self.key()).collect();
+        keys.retain(|key| !deleted.iter().any(|range| range.contains(key)));
+        let puts = keys.into_iter().take(24).map(|key| Op::Put(Put { with_previous: true, ..Put::new(key, "many") }));
+        let deletes = deleted.into_iter().map(|keys| Op::Delete { keys, with_previous: true });
+        let mut ops: Vec<_> = puts.chain(deletes).collect();
+        ops.shuffle(&mut self.0);
+        all(ops)
+    }
+
     /// A transaction whose writes are replaced by reads.
     fn reading(&mut self, txn: Txn) -> Txn {
         let [success, failure] = [txn.success, txn.failure].map(|ops| {
@@ -506,7 +518,7 @@ fn write_something(node: &mut Node, model: &mut Model, dice: &mut Dice) {
             assert_eq!(Reply::decode(&reply), Ok(Reply::Written { revision: model.revision() as u64 }));
         }
         _ => {
-            let txn = Txn::of(dice.op(0));
+            let txn = if dice.one_in(10) { dice.many_writes() } else { Txn::of(dice.op(0)) };
             // Which of several faults is named, the comparison with etcd shows.
             let expected = txn.check(MAX_OPERATIONS).and_then(|()| model.txn(&txn)).ok();
             let (cost, before) = (node.cost(&txn), node.store.monitor().last_progress().written);
@@ -810,5 +822,26 @@ fn the_space_of_compacted_history_comes_back_by_itself() {
         node.write::<()>(&Command::Compact { revision }).unwrap();
         node.sweep(false);
         eventually_blocking("the store shrinks", || node.store.monitor().size_in_use() < 500_000);
+    }
+}
+
+#[test]
+fn a_delete_does_not_find_the_keys_that_its_transaction_has_deleted() {
+    for is_flushed in [false, true] {
+        let mut node = Node::with_history();
+        node.upgrade();
+        node.fill(b'k', 40, b"value");
+        if is_flushed {
+            node.store.flush().unwrap();
+        }
+        let before = node.read(&Range::of(KeyRange::ALL)).unwrap().items;
+        let part = |from, to| KeyRange { start: numbered(b'k', from), end: numbered(b'k', to) };
+        let ranges = [part(10, 30), KeyRange::one(numbered(b'k', 20)), part(0, 40)];
+        let txn = all(ranges.map(|keys| Op::Delete { keys, with_previous: true }).into());
+        let reply = node.write::<TxnReply>(&Command::Txn(txn)).unwrap();
+        let expected = [before[10..30].to_vec(), Vec::new(), [&before[..10], &before[30..]].concat()]
+            .map(|previous| OpReply::Delete { deleted: previous.len() as u64, previous });
+        assert!(reply.replies.into_iter().map(|(_, reply)| reply).eq(expected));
+        assert_eq!(node.changes(&KeyRange::ALL, 3).unwrap().len(), 40);
     }
 }
