@@ -76,8 +76,10 @@ impl List {
 
     /// Adds a key of less than 64 KiB that the list does not have. Its value comes in parts.
     pub(crate) fn append(&mut self, key: &[u8], value: &[&[u8]]) {
-        let last = self.open.last_key().or_else(|| self.full.last()?.1.last_key());
-        self.is_unsorted |= last.is_some_and(|last| last > key);
+        if !self.is_unsorted {
+            let last = self.open.last_key().or_else(|| self.full.last()?.1.last_key());
+            self.is_unsorted = last.is_some_and(|last| last > key);
+        }
         let value_length: usize = value.iter().map(|part| part.len()).sum();
         let size = key.len() + value_length;
         if self.open.bytes.len() + size > BLOCK {
@@ -178,11 +180,15 @@ impl List {
 
     /// All keys with their values, in order. It does not keep that order for the next time.
     pub(super) fn in_order(&self) -> impl Iterator<Item = (&[u8], &[u8])> {
-        let mut items: Vec<_> = self.positions(Position::default()).map(|position| self.item(position)).collect();
-        if self.is_unsorted {
-            items.sort_unstable_by_key(|(key, _)| *key);
-        }
-        items.into_iter()
+        let appended = self.positions(Position::default());
+        let positions: Box<dyn Iterator<Item = Position>> = if self.is_unsorted {
+            let mut ranked: Vec<_> = appended.map(|position| (Head::of(self.item(position).0), position)).collect();
+            ranked.sort_unstable_by(|a, b| a.0.cmp(&b.0).then_with(|| self.item(a.1).0.cmp(self.item(b.1).0)));
+            Box::new(ranked.into_iter().map(|(_, position)| position))
+        } else {
+            Box::new(appended)
+        };
+        positions.map(|position| self.item(position))
     }
 
     /// Memory that it takes, roughly.

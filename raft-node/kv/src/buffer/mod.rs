@@ -13,7 +13,7 @@ mod tagged;
 pub(super) mod value_cache;
 
 use std::cmp::Reverse;
-use std::collections::{BTreeSet, BinaryHeap};
+use std::collections::{BTreeMap, BinaryHeap};
 use std::hash::BuildHasher;
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
@@ -93,7 +93,8 @@ pub(super) struct Buffer {
     /// Close together, for going through all keys: by their records that takes ten times as long.
     heads: Vec<(Head, RecordOffset)>,
     records: Records,
-    order: OnceLock<BTreeSet<Key>>,
+    /// The position of each key in `heads`.
+    order: OnceLock<BTreeMap<Key, u32>>,
     scans: AtomicUsize,
     had_large_values: bool,
     had_deletes: bool,
@@ -112,7 +113,7 @@ impl Buffer {
         let slots = HashTable::with_capacity(room);
         let heads = Vec::with_capacity(slots.capacity());
         // If it is going to be sorted anyway, then key by key, and not all at once while writes wait.
-        let order = if self.scans.load(Relaxed) > UNSORTED_SCANS { BTreeSet::new().into() } else { OnceLock::new() };
+        let order = if self.scans.load(Relaxed) > UNSORTED_SCANS { BTreeMap::new().into() } else { OnceLock::new() };
         Buffer { slots, heads, order, tagged: self.tagged.next(), ..Buffer::default() }
     }
 
@@ -140,7 +141,7 @@ impl Buffer {
             heads.push((Head::of(key), slot.place));
             slots.insert_unique(widened(hash), slot, |slot| widened(slot.hash));
             if let Some(order) = order.get_mut() {
-                order.insert(Key::new(key));
+                order.insert(Key::new(key), slot.number);
             }
         }
     }
@@ -186,19 +187,20 @@ impl Buffer {
     /// Changes of the keys from `start` on and before `end`, in order.
     pub(super) fn range<'a>(&'a self, start: &[u8], end: Option<&'a [u8]>) -> impl Iterator<Item = Changed<'a>> {
         let is_seldom = self.scans.fetch_add(1, Relaxed) < UNSORTED_SCANS;
-        let keys: Box<dyn Iterator<Item = &[u8]>> = if is_seldom && self.order.get().is_none() {
+        let places: Box<dyn Iterator<Item = RecordOffset>> = if is_seldom && self.order.get().is_none() {
             let (start, end) = ((Head::of(start), start), end.map(|end| (Head::of(end), end)));
-            let keys = self.heads.iter().map(|head| self.ranked(head));
+            let keys = self.heads.iter().map(|head| self.ranked(head)).zip(0usize..);
             // Only as many are sorted as are asked for.
             let mut heap: BinaryHeap<_> =
-                keys.filter(|key| *key >= start && end.is_none_or(|end| *key < end)).map(Reverse).collect();
-            Box::new(std::iter::from_fn(move || heap.pop().map(|Reverse((_, key))| key)))
+                keys.filter(|(key, _)| *key >= start && end.is_none_or(|end| *key < end)).map(Reverse).collect();
+            Box::new(std::iter::from_fn(move || heap.pop().map(|Reverse((_, number))| self.heads[number].1)))
         } else {
-            let all = || self.heads.iter().map(|&(_, place)| Key::new(self.records.key(place))).collect();
-            let keys = self.order.get_or_init(all).range(Key::new(start)..).map(Key::bytes);
-            Box::new(keys.take_while(move |key| end.is_none_or(|end| *key < end)))
+            let all = || self.heads.iter().map(|&(_, place)| Key::new(self.records.key(place))).zip(0..).collect();
+            let keys = self.order.get_or_init(all).range(Key::new(start)..);
+            let keys = keys.take_while(move |(key, _)| end.is_none_or(|end| key.bytes() < end));
+            Box::new(keys.map(|(_, number)| self.heads[*number as usize].1))
         };
-        keys.filter_map(|key| Some((key, self.get(key)?)))
+        places.map(|place| (self.records.key(place), self.records.change(place)))
     }
 
     /// All changes, in the order of their keys. Unlike [`range`](Self::range), it never keeps that order for the next

@@ -22,8 +22,8 @@ const OVERHEAD: usize = 128;
 pub(crate) struct CachedLookup {
     /// The cache's epoch when the database said so: how often the database had changed by then.
     epoch: u64,
-    /// `None`: there is no such key.
-    value: Option<(u64, Box<[u8]>)>,
+    /// `None`: there is no such key. The rest of a record with a separate value needs no allocation.
+    value: Option<(u64, SmallVec<u8, 32>)>,
 }
 
 impl CachedLookup {
@@ -75,7 +75,7 @@ impl Recent {
     /// Notes what the database has just said about a key.
     pub(crate) fn remember(&mut self, key: &[u8], value: Option<(u64, &[u8])>) {
         if value.is_none_or(|(_, value)| value.len() <= MAX_VALUE) {
-            let value = value.map(|(revision, value)| (revision, value.into()));
+            let value = value.map(|(revision, value)| (revision, SmallVec::from(value)));
             self.cache.insert(Key::new(key), CachedLookup { epoch: self.epoch, value });
         }
     }

@@ -28,21 +28,37 @@ pub(crate) mod by_key {
     /// Ends a user's key, in which each zero is followed by 0xff.
     const END: [u8; 2] = [0, 1];
 
+    fn escape(key: &[u8], bytes: &mut Vec<u8>) {
+        if !key.contains(&0) {
+            return bytes.extend_from_slice(key);
+        }
+        for &byte in key {
+            bytes.push(byte);
+            if byte == 0 {
+                bytes.push(u8::MAX);
+            }
+        }
+    }
+
     /// Comes before the changes of `key`, and after those of all keys before it.
     pub(crate) fn before(key: &[u8]) -> Vec<u8> {
-        let mut escaped = Vec::with_capacity(key.len() + 10);
-        for part in key.split_inclusive(|byte| *byte == 0) {
-            escaped.extend_from_slice(part);
-            escaped.extend(part.ends_with(&[0]).then_some(u8::MAX));
-        }
-        escaped
+        let mut bytes = Vec::new();
+        escape(key, &mut bytes);
+        bytes
     }
 
     pub(crate) fn at(key: &[u8], revision: i64) -> Vec<u8> {
-        let mut bytes = before(key);
+        let mut bytes = Vec::with_capacity(key.len() + END.len() + size_of::<i64>());
+        write_at(key, revision, &mut bytes);
+        bytes
+    }
+
+    /// Replaces `bytes` by what [`at`] returns.
+    pub(crate) fn write_at(key: &[u8], revision: i64, bytes: &mut Vec<u8>) {
+        bytes.clear();
+        escape(key, bytes);
         bytes.extend_from_slice(&END);
         bytes.extend_from_slice(&revision.to_be_bytes());
-        bytes
     }
 
     /// Comes after the changes of `key`, and before those of all keys after it.

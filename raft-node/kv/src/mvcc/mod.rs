@@ -79,6 +79,8 @@ pub(super) struct Mvcc {
     is_untouched: bool,
     /// Bytes of the replies in the batch that is being applied.
     reply_bytes: usize,
+    /// A key of the index under construction; kept for its capacity.
+    index_key: Vec<u8>,
 }
 
 /// What is stored under [`Tag::Meta`].
@@ -168,6 +170,7 @@ impl Mvcc {
             saved_before: 0,
             is_untouched: false,
             reply_bytes: 0,
+            index_key: Vec::new(),
         }
     }
 
@@ -598,7 +601,8 @@ impl Mvcc {
         }
         let header = Undo { is_delete: put.is_none(), key, replaced }.header();
         backend.append_tagged(Tag::Change, &id.encode(), &[&header, key, replaced.unwrap_or_default()]);
-        backend.append_tagged(Tag::ByKey, &by_key::at(key, id.revision), &[&id.number.to_be_bytes()]);
+        by_key::write_at(key, id.revision, &mut self.index_key);
+        backend.append_tagged(Tag::ByKey, &self.index_key, &[&id.number.to_be_bytes()]);
         let (before, after) = (old.map_or(0, |old| old.lease), put.map_or(0, |(_, lease)| lease));
         for (lease, entry) in [(before, None), (after, Some(Vec::new()))] {
             if lease != 0 && before != after {
