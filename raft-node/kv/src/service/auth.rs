@@ -105,7 +105,7 @@ impl KvService {
 
     /// A leader has applied all that was acknowledged.
     async fn dry_run_as_leader(&self, command: &[u8]) -> Result<(), Response> {
-        self.leader.own_term().await?;
+        self.leader.own_term()?;
         self.dry_run(command, Consistency::Stale).await
     }
 

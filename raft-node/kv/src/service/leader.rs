@@ -11,9 +11,9 @@ use bytes::Bytes;
 use raft_core::{Role, Term};
 use raft_node_api::Consistency;
 use raft_node_api::protocol::Response;
-use raft_node_runtime::{Raft, RequestError};
+use raft_node_runtime::{Raft, RaftState, RequestError};
 use serde::Serialize;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 use tokio::time::timeout;
 
 use super::space::{Purpose, Reservation, Shortage, Space};
@@ -35,6 +35,7 @@ pub(super) type FutureResponse = Pin<Box<dyn Future<Output = Response> + Send>>;
 
 pub(super) struct Leader {
     pub(super) raft: Raft,
+    state: watch::Receiver<RaftState>,
     pub(super) store: KvMonitor,
     pub(super) space: Arc<Space>,
     /// Requests that take long go one at a time, so that others come between them.
@@ -79,7 +80,8 @@ impl Leader {
     pub(super) fn new(raft: Raft, store: KvMonitor) -> Self {
         let [turns, brief_queries, unmeasured_reads] =
             [1, BRIEF_QUERIES, UNMEASURED_READS].map(|permits| Arc::new(Semaphore::new(permits)));
-        Leader { raft, space: Space::new(store.progress()), store, turns, brief_queries, unmeasured_reads }
+        let state = raft.watch();
+        Leader { raft, state, space: Space::new(store.progress()), store, turns, brief_queries, unmeasured_reads }
     }
 
     /// Waits for the one permit to run a request that takes long. `None` after 3 s.
@@ -128,7 +130,7 @@ impl Leader {
             Command::Put(put) => Txn::of(Op::Put(put.clone())),
             _ => Txn::default(),
         };
-        self.own_term().await?;
+        self.own_term()?;
         let brief_turn = self.brief_turn().await.ok_or(BUSY)?;
         let brief = self.measure(&txn, true).await?;
         drop(brief_turn);
@@ -166,16 +168,17 @@ impl Leader {
         Ok(commands::decode::<commands::Response<Cost>>(&answer).and_then(|response| response.result))
     }
 
-    /// The term in which this node leads, once it has applied the entries of all earlier ones.
-    pub(super) async fn own_term(&self) -> Result<Term, Response> {
-        let status = self.raft.status().await.map_err(|error| self.failed(&error))?;
-        if status.role != Role::Leader {
-            return Err(self.failed(&RequestError::NotLeader { hint: status.leader }));
+    /// The term in which this node leads, once it has applied the entries of all earlier ones. It may have been
+    /// deposed meanwhile.
+    pub(super) fn own_term(&self) -> Result<Term, Response> {
+        let RaftState { role, term, leader, .. } = *self.state.borrow();
+        if role != Role::Leader {
+            return Err(self.failed(&RequestError::NotLeader { hint: leader }));
         }
-        if self.store.last_progress().term != status.current_term.0 {
+        if self.store.last_progress().term != term.0 {
             return Err(BUSY);
         }
-        Ok(status.current_term)
+        Ok(term)
     }
 
     /// A caller that goes away does not take the command out of the log, so what that holds must stay, too.

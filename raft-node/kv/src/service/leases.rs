@@ -39,7 +39,7 @@ pub(super) async fn renew(leader: &Leader, ids: &[i64], encoded: Bytes) -> Resul
             commands::decode::<commands::Response<State>>(&confirmed.map_err(|error| leader.failed(&error))?);
         let ttls = leader.store.leases().renew(ids, Instant::now());
         // A follower could have made that read, too.
-        let term = leader.own_term().await?;
+        let term = leader.own_term()?;
         if let Some(ttls) = ttls.filter(|_| confirmed.is_ok_and(|read| read.term == term.0)) {
             return Ok(leader.reply(Ok(ttls)));
         }
@@ -56,7 +56,7 @@ fn reserve(space: &Arc<Space>, bytes: u64) -> Result<Reservation, Shortage> {
 pub(super) async fn revoke(leader: &Leader, id: i64, encoded: Bytes) -> Result<Response, Response> {
     let begin = Instant::now();
     while begin.elapsed() < SPACE_WITHIN {
-        leader.own_term().await?;
+        leader.own_term()?;
         let bytes = || leader.store.leases().bytes(id).unwrap_or(0);
         let is_brief = bytes() <= BRIEF_WORK;
         let turn = if is_brief { None } else { leader.turn().await };
