@@ -19,9 +19,6 @@ pub(crate) enum Reach {
     Disk,
 }
 
-/// In bytes.
-const SHORT_RECORD: usize = 16 << 10;
-
 pub(super) fn at_hand() -> ReadOptions {
     let mut options = ReadOptions::default();
     options.set_read_tier(ReadTier::BlockCache);
@@ -130,42 +127,13 @@ impl Backend {
     }
 
     /// The newest change of a key, if it is in one of the buffers.
-    fn changed(&self, key: &[u8]) -> Option<BufferedChange<'_>> {
+    pub(super) fn changed(&self, key: &[u8]) -> Option<BufferedChange<'_>> {
         self.active.get(key).or_else(|| self.flushing.as_ref()?.get(key))
     }
 
     /// What the caches know of a key that has no change in the buffers.
-    fn known(&self, key: &[u8]) -> Option<&CachedLookup> {
+    pub(super) fn known(&self, key: &[u8]) -> Option<&CachedLookup> {
         self.recent.get(key).or_else(|| self.written_records.get(key))
-    }
-
-    /// Whether a key can be found without a look at the disk.
-    pub(crate) fn is_key_at_hand(&self, key: &[u8]) -> bool {
-        self.cached(key, |_| true)
-    }
-
-    /// Whether history can copy a key's record in microseconds, and `with_value` also a value that is separate.
-    pub(crate) fn is_short_and_cached(&self, key: &[u8], with_value: bool) -> bool {
-        self.cached(key, |record| match record.value {
-            Value::Separate { .. } if !with_value => true,
-            _ if record.value_len() > SHORT_RECORD => false,
-            Value::Separate { .. } => self.value_within(record, Reach::Memory).is_ok_and(|value| value.is_some()),
-            Value::Inline(_) => true,
-        })
-    }
-
-    /// Whether it is known without the disk that there is no such key, or that its record `suits`.
-    fn cached(&self, key: &[u8], suits: impl FnOnce(Record<'_>) -> bool) -> bool {
-        if let Some(change) = self.changed(key) {
-            return change.and_then(Record::decode).is_none_or(suits);
-        }
-        if let Some(known) = self.known(key) {
-            return known.value().and_then(|(first, rest)| Record::of_parts(first, rest)).is_none_or(suits);
-        }
-        match self.db.get_pinned_opt(self.stored_key(DATA, key), &self.at_hand) {
-            Err(error) if is_out_of_reach(&error) => false,
-            found => found.ok().flatten().as_deref().and_then(Record::decode).is_none_or(suits),
-        }
     }
 
     /// A copy of a key's present record.

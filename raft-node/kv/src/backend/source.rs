@@ -18,6 +18,9 @@ pub(crate) trait Source {
     /// A copy of a key's newest record.
     fn stored(&self, key: &[u8]) -> Result<Option<Vec<u8>>, KvError>;
 
+    /// Whether the newest change of a key is a delete in one of the buffers.
+    fn is_deleted_in_buffers(&self, key: &[u8]) -> bool;
+
     /// What is stored for a change under [`Tag::Change`] or [`Tag::Value`].
     fn tagged(&self, tag: Tag, key: &[u8]) -> Result<Option<Vec<u8>>, KvError>;
 
@@ -87,6 +90,10 @@ impl Source for Backend {
 
     fn stored(&self, key: &[u8]) -> Result<Option<Vec<u8>>, KvError> {
         Ok(Backend::stored(self, key)?.map(RecordCopy::into_vec))
+    }
+
+    fn is_deleted_in_buffers(&self, key: &[u8]) -> bool {
+        Backend::is_deleted_in_buffers(self, key)
     }
 
     fn tagged(&self, tag: Tag, key: &[u8]) -> Result<Option<Vec<u8>>, KvError> {

@@ -72,15 +72,11 @@ impl Backend {
 
     /// A copy of a record's value.
     pub(crate) fn value(&self, record: Record<'_>) -> Result<Bytes, KvError> {
-        self.value_within(record, Reach::Disk)?.ok_or_else(|| self.damaged(MISSING))
+        self.find_value(record, Reach::Disk, |_, _| {})?.ok_or_else(|| self.damaged(MISSING))
     }
 
-    /// The same, or `None` if it is beyond `reach`.
-    pub(super) fn value_within(&self, record: Record<'_>, reach: Reach) -> Result<Option<Bytes>, KvError> {
-        self.find_value(record, reach, |_, _| {})
-    }
-
-    /// The same for a client that reads the key, and may do so again: the value is remembered.
+    /// The same for a client that reads the key, and may do so again: the value is remembered. `None` if it is
+    /// beyond `reach`.
     pub(super) fn read_value(&self, record: Record<'_>, reach: Reach) -> Result<Option<Bytes>, KvError> {
         self.find_value(record, reach, |id, stored| drop(cache_if_short(&self.value_cache, id, stored)))
     }

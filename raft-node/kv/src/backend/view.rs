@@ -303,6 +303,11 @@ pub(crate) struct Layers<'a> {
 }
 
 impl Layers<'_> {
+    /// The newest change of a user's key, if it is in one of the buffers.
+    fn changed(&self, key: &[u8]) -> Option<BufferedChange<'_>> {
+        self.excerpt.keys.get(key).map(change).or_else(|| self.view.flushing.as_ref()?.get(key))
+    }
+
     fn buffered(&self, tag: Tag, key: &[u8]) -> Option<BufferedChange<'_>> {
         let list = if tag == Tag::Value { &self.excerpt.values } else { &self.excerpt.changes };
         list.get(key).map(Some).or_else(|| self.view.flushing.as_ref()?.tagged.get(tag.byte(), key))
@@ -319,10 +324,14 @@ impl Source for Layers<'_> {
     }
 
     fn stored(&self, key: &[u8]) -> Result<Option<Vec<u8>>, KvError> {
-        match self.excerpt.keys.get(key).map(change).or_else(|| self.view.flushing.as_ref()?.get(key)) {
+        match self.changed(key) {
             Some(change) => Ok(change.map(<[u8]>::to_vec)),
             None => self.view.get(DATA, key),
         }
+    }
+
+    fn is_deleted_in_buffers(&self, key: &[u8]) -> bool {
+        self.changed(key) == Some(None)
     }
 
     fn tagged(&self, tag: Tag, key: &[u8]) -> Result<Option<Vec<u8>>, KvError> {

@@ -223,7 +223,7 @@ impl Backend {
         Ok(())
     }
 
-    fn tagged_changes<'a>(&'a self, tag: u8, (start, end): Bounds<'a>) -> impl Iterator<Item = Changed<'a>> {
+    pub(super) fn tagged_changes<'a>(&'a self, tag: u8, (start, end): Bounds<'a>) -> impl Iterator<Item = Changed<'a>> {
         let older = self.flushing.iter().flat_map(move |buffer| buffer.tagged.range(tag, start, end));
         newest(self.active.tagged.range(tag, start, end), older)
     }

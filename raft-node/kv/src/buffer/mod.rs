@@ -34,6 +34,8 @@ pub(super) const LARGE_VALUE_BYTES: usize = 4 << 10;
 pub(super) const OVERHEAD: usize = 112;
 /// Scans that go through all keys of a buffer before these are sorted. Together they take about as long as that.
 const UNSORTED_SCANS: usize = 8;
+/// Most keys that are sorted in microseconds.
+const QUICKLY_SORTED: usize = 256;
 /// Records that are prefetched together.
 pub(super) const AT_ONCE: usize = 32;
 
@@ -182,6 +184,11 @@ impl Buffer {
     #[inline]
     fn ranked(&self, &(head, place): &(Head, RecordOffset)) -> (Head, &[u8]) {
         (head, self.records.key(place))
+    }
+
+    /// Whether a [`range`](Self::range) finds its first key in microseconds.
+    pub(super) fn is_quick_to_scan(&self) -> bool {
+        self.order.get().is_some() || self.len() <= QUICKLY_SORTED
     }
 
     /// Changes of the keys from `start` on and before `end`, in order.

@@ -97,7 +97,7 @@ impl Command {
 
 impl Txn {
     /// Whether it names only a few single keys.
-    pub(crate) fn is_short(&self) -> bool {
+    fn is_short(&self) -> bool {
         self.compare.len() + self.success.len() + self.failure.len() <= FEW_OPERATIONS
             && self.compare.iter().all(|compare| compare.keys.is_one())
             && self.ops().all(|op| match op {

@@ -321,7 +321,12 @@ pub(crate) fn encode_to(message: &impl Serialize, bytes: &mut BytesMut) {
 
 /// Nothing may be left over.
 pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, Failure> {
-    match txn::counting(|| bytes.strip_prefix(&[MARK]).map(postcard::from_bytes_exact))? {
+    decode_within(bytes, MAX_TOTAL)
+}
+
+/// The same for a message with at most so many comparisons and operations. It gives up early on a longer one.
+pub(crate) fn decode_within<T: DeserializeOwned>(bytes: &[u8], most_operations: usize) -> Result<T, Failure> {
+    match txn::counting(most_operations, || bytes.strip_prefix(&[MARK]).map(postcard::from_bytes_exact))? {
         Some(Ok(message)) => Ok(message),
         _ => Err(Failure::Malformed),
     }

@@ -130,14 +130,14 @@ fn nested<'de, D: Deserializer<'de>, T: Deserialize<'de>>(deserializer: D) -> Re
 }
 
 thread_local! {
-    /// Comparisons and operations in the message that is being decoded.
+    /// Comparisons and operations in the message that is being decoded, and those that it may not have.
     static DECODED: Cell<usize> = const { Cell::new(0) };
 }
 
-/// Decodes a message, and breaks off at more comparisons and operations than a transaction may have. Each takes forty
-/// times as much memory as its shortest encoding.
-pub(super) fn counting<T>(decode: impl FnOnce() -> T) -> Result<T, Failure> {
-    DECODED.set(0);
+/// Decodes a message, and breaks off at more than the `most` comparisons and operations, which are at most
+/// [`MAX_TOTAL`]. Each takes forty times as much memory as its shortest encoding.
+pub(super) fn counting<T>(most: usize, decode: impl FnOnce() -> T) -> Result<T, Failure> {
+    DECODED.set(MAX_TOTAL.saturating_sub(most));
     let decoded = decode();
     if DECODED.get() > MAX_TOTAL { Err(Failure::TooManyOperations) } else { Ok(decoded) }
 }

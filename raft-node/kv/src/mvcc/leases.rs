@@ -87,8 +87,13 @@ impl Mvcc {
     }
 }
 
+/// The first key of a lease under [`Tag::Leased`], and that of the next lease.
+pub(super) fn bounds_of_lease(lease: i64) -> ([u8; 8], Option<[u8; 8]>) {
+    (lease.to_be_bytes(), lease.cast_unsigned().checked_add(1).map(u64::to_be_bytes))
+}
+
 fn keys_of(backend: &Backend, lease: i64) -> Result<Vec<Bytes>, KvError> {
-    let (start, end) = (lease.to_be_bytes(), lease.cast_unsigned().checked_add(1).map(u64::to_be_bytes));
+    let (start, end) = bounds_of_lease(lease);
     let mut keys = Vec::new();
     backend.walk_tag::<()>(Tag::Leased, (&start, end.as_ref().map(|end| &end[..])), Reach::Disk, |name, _| {
         keys.extend(name.strip_prefix(&start).map(Bytes::copy_from_slice));

@@ -13,6 +13,7 @@ mod layout;
 mod leases;
 mod long_read;
 mod past;
+mod prompt;
 mod range;
 mod scan;
 mod sweep;
@@ -43,7 +44,7 @@ use crate::base::identity::{HISTORY, SEPARATE_VALUES};
 use crate::base::monitor::KvMonitor;
 use crate::commands::{
     BRIEF_WORK, ChangeId, Command, Failure, Leases, MAX_LEASES, MAX_OPERATIONS, MAX_TOTAL, MAX_WORK, MIN_TTL, Marks,
-    MemberEdit, Members, Op, Phase, Progress, Put, Query, Response, State, change_bytes,
+    MemberEdit, Members, Phase, Progress, Query, Response, State, change_bytes,
 };
 use crate::{Command as NativeCommand, MAX_KEY_BYTES, Refusal, Reply, commands};
 
@@ -261,27 +262,6 @@ impl Mvcc {
         if self.is_upgraded() { MAX_TOTAL } else { MAX_OPERATIONS }
     }
 
-    /// Whether a command of history can be carried out in microseconds. A put with a lease cannot if that `checks_leases`.
-    pub(super) fn is_at_hand(&self, backend: &Backend, command: &[u8], checks_leases: bool) -> bool {
-        let can_put = |put: &Put| {
-            (put.lease == 0 || !checks_leases)
-                && backend.is_short_and_cached(&put.key, put.with_previous || put.keeps_value || self.feeds_previous())
-        };
-        match commands::decode(command) {
-            Ok(Command::Put(put)) => can_put(&put),
-            Ok(Command::Txn(txn)) => {
-                txn.is_short()
-                    && txn.compare.iter().all(|compare| backend.is_short_and_cached(&compare.keys.start, true))
-                    && txn.ops().all(|op| match op {
-                        Op::Range(range) => range.revision == 0 && backend.is_short_and_cached(&range.keys.start, true),
-                        Op::Put(put) => can_put(put),
-                        Op::Delete { .. } | Op::Txn(_) => false,
-                    })
-            }
-            _ => false,
-        }
-    }
-
     /// Whether each change reads the value that it replaces, for a watcher.
     pub(super) fn feeds_previous(&self) -> bool {
         self.monitor.feed().wanted() == Some(Detail::WithPrevious)
@@ -423,7 +403,7 @@ impl Mvcc {
             Ok(Query::ShortTxn(txn)) if !txn.may_be_short(self.state.revision) => {
                 answer!(Err::<(), _>(Failure::TooMuchWork.into()));
             }
-            Ok(_) if reach == Reach::Memory => return Ok(false),
+            Ok(query) if reach == Reach::Memory && !self.is_query_at_hand(backend, &query) => return Ok(false),
             Ok(Query::Slice { range, continues }) => answer!(self.checked_slice(backend, &range, continues)),
             Ok(Query::Txn(txn)) => answer!(self.read_txn(backend, &txn, BRIEF_WORK)),
             Ok(Query::ShortTxn(txn)) => answer!(self.read_txn(backend, &txn, txn.short_work())),

@@ -64,6 +64,11 @@ impl<S: Source> Scanner<'_, S> {
         if revision > self.flushed { Reach::Memory } else { Reach::Disk }
     }
 
+    /// Whether the buffers alone show that a key which is absent now has been so since a revision.
+    pub(super) fn is_absent_since(&self, key: &[u8], revision: i64) -> bool {
+        self.reach_of(revision + 1) == Reach::Memory && !self.source.is_deleted_in_buffers(key)
+    }
+
     /// A key's record at a revision. `present` is its newest record.
     pub(super) fn undone(
         &self,
@@ -72,7 +77,9 @@ impl<S: Source> Scanner<'_, S> {
         revision: i64,
     ) -> Result<Option<Vec<u8>>, KvError> {
         let record = present.as_deref().map(|stored| self.source.record(stored)).transpose()?;
-        if revision >= self.revision || record.is_some_and(|record| record.mod_revision <= revision) {
+        let is_unchanged =
+            || record.map_or_else(|| self.is_absent_since(key, revision), |record| record.mod_revision <= revision);
+        if revision >= self.revision || is_unchanged() {
             return Ok(present);
         }
         let (start, end) = (by_key::at(key, revision + 1), by_key::after(key));

@@ -24,6 +24,7 @@ use crate::commands::{
     MAX_OPERATIONS, Op, OpReply, Phase, Put, Query, Range, RangeReply, Reading, Relation, Response, State, Txn,
     TxnReply, change_bytes, decode, encode,
 };
+use crate::service::queue;
 use crate::store::testing::open;
 use crate::{Answer, Command as NativeCommand, Import, KvStore, Query as NativeQuery, Reply};
 
@@ -74,6 +75,15 @@ impl Node {
             self.store.query(&query, &mut answer).unwrap();
         }
         decode::<Response<T>>(&answer).unwrap().result
+    }
+
+    fn is_prompt(&self, command: &Command) -> bool {
+        let entries = Segment::pack(self.store.applied().next(), Term(1), EntryKind::Command, &[encode(command)]);
+        self.store.is_prompt(Work::Apply(&entries.unwrap().into()))
+    }
+
+    fn answers_promptly(&mut self, query: &Query) -> bool {
+        self.store.query_promptly(&encode(query), &mut BytesMut::new()).unwrap()
     }
 
     pub(super) fn cost(&mut self, txn: &Txn) -> Result<Cost, Failure> {
@@ -797,6 +807,75 @@ fn a_short_command_on_a_long_value_is_not_applied_on_the_loop() {
             let entries = Segment::pack(node.store.applied().next(), Term(1), EntryKind::Command, &[command]).unwrap();
             assert_eq!(node.store.is_prompt(Work::Apply(&entries.into())), is_prompt);
         }
+    }
+}
+
+#[test]
+fn the_steps_of_a_lock_are_carried_out_on_the_loop() {
+    let mut node = Node::with_history();
+    node.upgrade();
+    let owner = Op::Range(queue::first(b"lock"));
+    let lock = all(vec![Op::Put(Put { lease: 7, ..Put::new("lock/7", "") }), owner.clone()]);
+    let grant = Command::Grant { lease: 7, ttl: 100 };
+    assert!(node.is_prompt(&grant));
+    node.write::<i64>(&grant).unwrap();
+    assert!(node.answers_promptly(&Query::Cost { txn: lock.clone(), is_brief: true }));
+    assert!(node.is_prompt(&Command::Txn(lock.clone())));
+    node.write::<TxnReply>(&Command::Txn(lock)).unwrap();
+    assert!(node.answers_promptly(&Query::ShortTxn(Txn::of(owner))));
+    assert!(node.answers_promptly(&Query::Lease { lease: 7, with_keys: false }));
+    let unlock = Command::Txn(Txn::of(delete(KeyRange::one("lock/7"))));
+    for command in [Command::Renew { leases: vec![7] }, unlock, Command::Revoke { lease: 7 }] {
+        assert!(node.is_prompt(&command), "{command:?}");
+    }
+}
+
+#[test]
+fn a_range_or_a_lease_with_many_keys_or_deleted_keys_or_on_the_disk_is_left_to_the_applier() {
+    fn prompt(node: &mut Node) -> [bool; 3] {
+        let keys = KeyRange::prefix(b"k");
+        [
+            node.answers_promptly(&Query::ShortTxn(Txn::of(Op::Range(Range::of(keys.clone()))))),
+            node.is_prompt(&Command::Txn(Txn::of(delete(keys)))),
+            node.is_prompt(&Command::Revoke { lease: 7 }),
+        ]
+    }
+    let with_keys = |count| {
+        let mut node = Node::with_history();
+        node.upgrade();
+        node.write::<i64>(&Command::Grant { lease: 7, ttl: 100 }).unwrap();
+        let put = |number| Op::Put(Put { lease: 7, ..Put::new(numbered(b'k', number), "value") });
+        node.write::<TxnReply>(&Command::Txn(all((0..count).map(put).collect()))).unwrap();
+        node
+    };
+    let mut few = with_keys(3);
+    assert_eq!(prompt(&mut few), [true; 3]);
+    // RocksDB caches the first and the last block of a new file.
+    few.fill(b'a', 1000, b"");
+    few.store.flush().unwrap();
+    assert_eq!(prompt(&mut few), [false; 3]);
+
+    let mut many = with_keys(100);
+    assert_eq!(prompt(&mut many), [false; 3]);
+    many.write::<TxnReply>(&Command::Txn(Txn::of(delete(KeyRange::ALL)))).unwrap();
+    assert_eq!(prompt(&mut many), [false; 3]);
+}
+
+#[test]
+fn an_old_get_is_answered_on_the_loop_if_its_key_has_not_changed_since() {
+    let mut node = Node::with_history();
+    for key in ["same", "changed", "deleted"] {
+        node.put(key, 0);
+    }
+    let revision = node.state().revision;
+    node.put("changed", 0);
+    node.write::<TxnReply>(&Command::Txn(Txn::of(delete(KeyRange::one("deleted"))))).unwrap();
+    for (key, is_prompt, count) in
+        [("same", true, 1), ("absent", true, 0), ("changed", false, 1), ("deleted", false, 1)]
+    {
+        let range = Range { revision, ..Range::of(KeyRange::one(key)) };
+        assert_eq!(node.answers_promptly(&Query::Slice { range: range.clone(), continues: false }), is_prompt, "{key}");
+        assert_eq!(node.read(&range).unwrap().count, count, "{key}");
     }
 }
 

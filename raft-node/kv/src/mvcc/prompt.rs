@@ -1,0 +1,121 @@
+//! Which commands and queries of history take only microseconds, so that the node's loop carries them out.
+//!
+//! To find out, their keys are looked up once more, in memory only. That is cheaper than a switch to another thread.
+
+use super::Mvcc;
+use super::leases::bounds_of_lease;
+use crate::backend::{Backend, Record};
+use crate::commands::{self, Command, Field, KeyRange, Op, Put, Query, Range, Txn};
+
+/// Most comparisons and operations of a transaction.
+const MOST_OPERATIONS: usize = 16;
+/// Most keys of a request. Each of its walks counts as [`KEYS_PER_WALK`] more.
+const MOST_KEYS: usize = 40;
+const KEYS_PER_WALK: usize = 8;
+
+/// Looks at the keys of one request.
+struct Probe<'a> {
+    mvcc: &'a Mvcc,
+    backend: &'a Backend,
+    keys_left: usize,
+    /// Whether the rights of callers are checked. That walks the keys of each lease that is named.
+    checks_leases: bool,
+}
+
+impl Mvcc {
+    fn probe<'a>(&'a self, backend: &'a Backend, checks_leases: bool) -> Probe<'a> {
+        Probe { mvcc: self, backend, keys_left: MOST_KEYS, checks_leases }
+    }
+
+    /// Whether an encoded command is prompt.
+    pub(crate) fn is_at_hand(&self, backend: &Backend, command: &[u8], checks_leases: bool) -> bool {
+        let mut probe = self.probe(backend, checks_leases);
+        match commands::decode_within(command, MOST_OPERATIONS) {
+            Ok(Command::Put(put)) => probe.put(&put),
+            Ok(Command::Txn(txn)) => probe.txn(&txn),
+            Ok(Command::Grant { .. }) => true,
+            Ok(Command::Renew { leases }) => !checks_leases && probe.take(leases.len()),
+            Ok(Command::Revoke { lease }) => !checks_leases && probe.keys_of_lease(lease),
+            _ => false,
+        }
+    }
+
+    /// Whether a query is prompt. Its caller has been checked.
+    pub(super) fn is_query_at_hand(&self, backend: &Backend, query: &Query) -> bool {
+        let mut probe = self.probe(backend, false);
+        match query {
+            Query::Slice { range, .. } => range.keys.is_one() && probe.range(range, false),
+            Query::Txn(txn) | Query::ShortTxn(txn) | Query::Cost { txn, .. } => probe.txn(txn),
+            Query::Lease { with_keys, .. } => !with_keys,
+            _ => false,
+        }
+    }
+}
+
+impl Probe<'_> {
+    /// Counts so many keys. Returns `false` if the request has too many.
+    fn take(&mut self, keys: usize) -> bool {
+        self.keys_left.checked_sub(keys).map(|left| self.keys_left = left).is_some()
+    }
+
+    /// Both branches count, whichever is taken.
+    fn txn(&mut self, txn: &Txn) -> bool {
+        if txn.compare.len() + txn.ops().count() > MOST_OPERATIONS {
+            return false;
+        }
+        let may_write = txn.may_write();
+        txn.compare.iter().all(|compare| self.keys(&compare.keys, compare.field == Field::Value))
+            && txn.ops().all(|op| match op {
+                Op::Range(range) => self.range(range, may_write),
+                Op::Put(put) => self.put(put),
+                Op::Delete { keys, with_previous } => self.keys(keys, *with_previous || self.mvcc.feeds_previous()),
+                Op::Txn(_) => false,
+            })
+    }
+
+    fn put(&mut self, put: &Put) -> bool {
+        let with_value = put.with_previous || put.keeps_value || self.mvcc.feeds_previous();
+        (put.lease == 0 || !self.checks_leases) && self.key(&put.key, with_value)
+    }
+
+    /// A read is prompt only if it needs no history. After a write of its transaction, even the present revision does.
+    fn range(&mut self, range: &Range, may_follow_write: bool) -> bool {
+        let Probe { mvcc, backend, .. } = *self;
+        if range.revision <= 0 || range.revision >= mvcc.state.revision && !may_follow_write {
+            return self.keys(&range.keys, range.needs_values());
+        }
+        let key = &range.keys.start;
+        let is_unchanged = |record: Option<Record<'_>>| match record {
+            Some(record) => {
+                record.mod_revision <= range.revision && backend.is_record_at_hand(record, range.needs_values())
+            }
+            None => mvcc.scanner(backend).is_absent_since(key, range.revision),
+        };
+        !may_follow_write && range.keys.is_one() && self.take(1) && backend.is_known_and(key, is_unchanged)
+    }
+
+    fn key(&mut self, key: &[u8], with_value: bool) -> bool {
+        self.take(1) && self.backend.is_short_and_cached(key, with_value)
+    }
+
+    fn keys(&mut self, keys: &KeyRange, with_values: bool) -> bool {
+        if keys.is_one() {
+            return self.key(&keys.start, with_values);
+        }
+        let backend = self.backend;
+        keys.is_empty()
+            || self.take(KEYS_PER_WALK)
+                && backend.are_keys_at_hand((&keys.start, keys.bound()), |record| {
+                    self.take(1) && backend.is_record_at_hand(record, with_values)
+                })
+    }
+
+    fn keys_of_lease(&mut self, lease: i64) -> bool {
+        let (backend, with_values) = (self.backend, self.mvcc.feeds_previous());
+        let (start, end) = bounds_of_lease(lease);
+        self.take(KEYS_PER_WALK)
+            && backend.are_leased_at_hand((&start, end.as_ref().map(|end| &end[..])), |name| {
+                name.strip_prefix(&start).is_some_and(|key| self.key(key, with_values))
+            })
+    }
+}
