@@ -6,6 +6,7 @@ mod buffer;
 mod catalog;
 mod changes;
 pub(crate) mod copies;
+mod direct;
 mod extent;
 mod framing;
 #[cfg(feature = "fuzzing")]

@@ -13,7 +13,7 @@ use rocksdb::{ColumnFamilyDescriptor, DB, ErrorKind, IteratorMode, WriteOptions}
 use super::catalog::Catalog;
 use super::framing::{CURRENT, FramingError, check_framing};
 use super::purge::Sieves;
-use super::{Identity, META, Options, RECORDS, column, copies, cut_unfinished_write, extent, meta, read_error};
+use super::{Identity, META, Options, RECORDS, column, copies, cut_unfinished_write, direct, extent, meta, read_error};
 use crate::background::is_left_by_creation;
 use crate::error::StorageError;
 use crate::mark::MarkFile;
@@ -81,7 +81,9 @@ fn open_database(dir: &Path, options: &Options, catalog: &Arc<Catalog>) -> Resul
         check_leftovers(dir)?;
     }
     let families = families.into_iter().map(|(name, options)| ColumnFamilyDescriptor::new(name, options));
-    DB::open_cf_descriptors(&options.database()?, dir, families).map_err(|error| open_error(dir, error))
+    let mut database = options.database()?;
+    database.set_use_direct_io_for_flush_and_compaction(direct::is_possible(dir));
+    DB::open_cf_descriptors(&database, dir, families).map_err(|error| open_error(dir, error))
 }
 
 /// The identity in the database in `dir`, which is only read.

@@ -14,7 +14,8 @@ use crate::error::StorageError;
 /// - Every write is synced.
 /// - A write-ahead log with a damaged record in the middle is refused, while a torn record at its very end (an ordinary
 ///   power failure) is not.
-/// - There is no compression, since a log is written once and hardly ever read.
+/// - There is no compression, since a log is written once and hardly ever read. For the same reason, sorted files are
+///   written with direct I/O where the file system allows that.
 /// - Files of the write-ahead log are not recycled (RocksDB's `recycle_log_file_num`, a third faster for small writes):
 ///   that forces a recovery mode which silently drops everything behind a damaged record.
 #[derive(Clone, Debug, PartialEq, Eq)]
