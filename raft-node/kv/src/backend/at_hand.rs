@@ -15,6 +15,9 @@ use crate::db::layout::DATA;
 const SHORT_VALUE: usize = 16 << 10;
 /// Most deleted keys that a walk passes in the buffers, and in a row in the database.
 const MOST_DELETED: usize = 64;
+/// Most keys of an excerpt that is copied in microseconds, and their most bytes.
+const EXCERPT_KEYS: usize = 256;
+const EXCERPT_BYTES: usize = 256 << 10;
 
 impl Backend {
     /// Whether a key can be found without a look at the disk.
@@ -65,6 +68,17 @@ impl Backend {
     pub(crate) fn are_leased_at_hand(&self, bounds: Bounds<'_>, mut suits: impl FnMut(&[u8]) -> bool) -> bool {
         let tag = Tag::Leased.byte();
         self.is_walk_at_hand(tag, bounds, self.tagged_changes(tag, bounds), |name, _| suits(name))
+    }
+
+    /// Whether an [excerpt](Self::excerpt) of these ranges of keys is made in microseconds.
+    pub(crate) fn is_excerpt_short<'a>(&'a self, mut keys: impl Iterator<Item = Bounds<'a>>) -> bool {
+        let (mut count, mut bytes) = (0, 0);
+        let mut fits = |(key, change): Changed<'_>| {
+            count += 1;
+            bytes += key.len() + change.map_or(0, <[u8]>::len);
+            count <= EXCERPT_KEYS && bytes <= EXCERPT_BYTES
+        };
+        keys.all(|(start, end)| self.active.is_quick_to_scan() && self.active.range(start, end).all(&mut fits))
     }
 
     fn is_walk_at_hand<'a>(

@@ -25,8 +25,9 @@ pub(crate) const MAX_REPLY: usize = 60 << 20;
 /// Most [bytes](change_bytes) of the keys of a lease. They are all deleted in one revision.
 pub const MAX_LEASE_BYTES: u64 = 256 << 20;
 
-/// Most comparisons and operations of a transaction whose cost is estimated without the store.
-const FEW_OPERATIONS: usize = 16;
+/// Most comparisons and operations of a transaction whose cost is estimated without the store, or that the node's loop
+/// carries out.
+pub(crate) const FEW_OPERATIONS: usize = 16;
 
 /// What it takes to replace or delete a key and a value of these lengths: history has the key three times.
 pub fn change_bytes(key: usize, value: usize) -> u64 {
@@ -96,9 +97,14 @@ impl Command {
 }
 
 impl Txn {
+    /// Those of nested transactions do not count.
+    pub(crate) fn has_many_operations(&self) -> bool {
+        self.compare.len() + self.success.len() + self.failure.len() > FEW_OPERATIONS
+    }
+
     /// Whether it names only a few single keys.
     fn is_short(&self) -> bool {
-        self.compare.len() + self.success.len() + self.failure.len() <= FEW_OPERATIONS
+        !self.has_many_operations()
             && self.compare.iter().all(|compare| compare.keys.is_one())
             && self.ops().all(|op| match op {
                 Op::Range(range) => range.keys.is_one(),
@@ -119,7 +125,7 @@ impl Txn {
 
     /// Whether such a transaction may be within its [short work](Self::short_work), if the store has this revision.
     pub(crate) fn may_be_short(&self, revision: i64) -> bool {
-        self.compare.len() + self.success.len() + self.failure.len() <= FEW_OPERATIONS
+        !self.has_many_operations()
             && self.ops().all(|op| match op {
                 Op::Range(range) => range.keys.is_one() || !(1..revision).contains(&range.revision),
                 Op::Txn(nested) => nested.may_be_short(revision),

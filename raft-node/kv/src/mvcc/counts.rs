@@ -100,6 +100,11 @@ impl Counts {
         counts
     }
 
+    /// The number of blocks.
+    pub(super) fn blocks(&self) -> usize {
+        self.blocks.len()
+    }
+
     /// Must be called for each key that is created (1) or deleted (-1).
     pub(super) fn add(&mut self, key: &[u8], revision: i64, difference: i64) {
         let Some((start, block)) = self.blocks.range_mut::<[u8], _>((Unbounded, Included(key))).next_back() else {

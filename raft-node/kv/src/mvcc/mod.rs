@@ -29,6 +29,7 @@ use counts::Counts;
 pub(super) use layout::{Undo, by_key};
 use leases::{LEASE_KEY, load_lease, load_lease_sizes};
 pub(super) use leases::{decode_lease, encode_lease};
+use prompt::Answerer;
 use raft_core::LogId;
 use raft_node_api::Replies;
 use serde::Serialize;
@@ -403,12 +404,23 @@ impl Mvcc {
             Ok(Query::ShortTxn(txn)) if !txn.may_be_short(self.state.revision) => {
                 answer!(Err::<(), _>(Failure::TooMuchWork.into()));
             }
-            Ok(query) if reach == Reach::Memory && !self.is_query_at_hand(backend, &query) => return Ok(false),
+            Ok(query)
+                if reach == Reach::Memory
+                    && let answerer @ (Answerer::Applier | Answerer::Pool) = self.answerer(backend, &query) =>
+            {
+                if answerer == Answerer::Applier {
+                    return Ok(false);
+                }
+                answer!(Err::<(), _>(Failure::TooMuchWork.into()));
+            }
             Ok(Query::Slice { range, continues }) => answer!(self.checked_slice(backend, &range, continues)),
             Ok(Query::Txn(txn)) => answer!(self.read_txn(backend, &txn, BRIEF_WORK)),
             Ok(Query::ShortTxn(txn)) => answer!(self.read_txn(backend, &txn, txn.short_work())),
             Ok(Query::View { txn, wants_counts, ticket }) => {
-                answer!(self.hand_over(backend, txn, wants_counts, ticket));
+                let Some(outcome) = self.hand_over(backend, txn, wants_counts, ticket, reach).transpose() else {
+                    return Ok(false);
+                };
+                answer!(outcome);
             }
             Ok(Query::Cost { txn, is_brief }) => {
                 answer!(self.cost(backend, &txn, if is_brief { BRIEF_WORK } else { MAX_WORK }));

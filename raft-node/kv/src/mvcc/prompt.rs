@@ -5,32 +5,41 @@
 use super::Mvcc;
 use super::leases::bounds_of_lease;
 use crate::backend::{Backend, Record};
-use crate::commands::{self, Command, Field, KeyRange, Op, Put, Query, Range, Txn};
+use crate::commands::{self, Command, FEW_OPERATIONS, Field, KeyRange, Op, Put, Query, Range, Txn};
 
-/// Most comparisons and operations of a transaction.
-const MOST_OPERATIONS: usize = 16;
 /// Most keys of a request. Each of its walks counts as [`KEYS_PER_WALK`] more.
 const MOST_KEYS: usize = 40;
 const KEYS_PER_WALK: usize = 8;
+
+/// Where a query is answered.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Answerer {
+    Loop,
+    Applier,
+    /// The query is a short transaction that has turned out to be long.
+    Pool,
+}
 
 /// Looks at the keys of one request.
 struct Probe<'a> {
     mvcc: &'a Mvcc,
     backend: &'a Backend,
     keys_left: usize,
+    /// Whether a read has been found to want the values of too many keys.
+    wants_many_values: bool,
     /// Whether the rights of callers are checked. That walks the keys of each lease that is named.
     checks_leases: bool,
 }
 
 impl Mvcc {
     fn probe<'a>(&'a self, backend: &'a Backend, checks_leases: bool) -> Probe<'a> {
-        Probe { mvcc: self, backend, keys_left: MOST_KEYS, checks_leases }
+        Probe { mvcc: self, backend, keys_left: MOST_KEYS, wants_many_values: false, checks_leases }
     }
 
     /// Whether an encoded command is prompt.
     pub(crate) fn is_at_hand(&self, backend: &Backend, command: &[u8], checks_leases: bool) -> bool {
         let mut probe = self.probe(backend, checks_leases);
-        match commands::decode_within(command, MOST_OPERATIONS) {
+        match commands::decode_within(command, FEW_OPERATIONS) {
             Ok(Command::Put(put)) => probe.put(&put),
             Ok(Command::Txn(txn)) => probe.txn(&txn),
             Ok(Command::Grant { .. }) => true,
@@ -40,14 +49,21 @@ impl Mvcc {
         }
     }
 
-    /// Whether a query is prompt. Its caller has been checked.
-    pub(super) fn is_query_at_hand(&self, backend: &Backend, query: &Query) -> bool {
+    /// For a query whose caller has been checked.
+    pub(super) fn answerer(&self, backend: &Backend, query: &Query) -> Answerer {
         let mut probe = self.probe(backend, false);
-        match query {
+        let is_prompt = match query {
             Query::Slice { range, .. } => range.keys.is_one() && probe.range(range, false),
             Query::Txn(txn) | Query::ShortTxn(txn) | Query::Cost { txn, .. } => probe.txn(txn),
             Query::Lease { with_keys, .. } => !with_keys,
+            // Only the attempt tells.
+            Query::View { .. } => true,
             _ => false,
+        };
+        match query {
+            _ if is_prompt => Answerer::Loop,
+            Query::ShortTxn(txn) if probe.wants_many_values && txn.compare.is_empty() => Answerer::Pool,
+            _ => Answerer::Applier,
         }
     }
 }
@@ -60,7 +76,7 @@ impl Probe<'_> {
 
     /// Both branches count, whichever is taken.
     fn txn(&mut self, txn: &Txn) -> bool {
-        if txn.compare.len() + txn.ops().count() > MOST_OPERATIONS {
+        if txn.has_many_operations() {
             return false;
         }
         let may_write = txn.may_write();
@@ -82,7 +98,10 @@ impl Probe<'_> {
     fn range(&mut self, range: &Range, may_follow_write: bool) -> bool {
         let Probe { mvcc, backend, .. } = *self;
         if range.revision <= 0 || range.revision >= mvcc.state.revision && !may_follow_write {
-            return self.keys(&range.keys, range.needs_values());
+            let is_at_hand = self.keys(&range.keys, range.needs_values());
+            let wants_all = range.needs_values() && range.most_items() > MOST_KEYS && !range.has_filter();
+            self.wants_many_values = wants_all && self.keys_left == 0;
+            return is_at_hand;
         }
         let key = &range.keys.start;
         let is_unchanged = |record: Option<Record<'_>>| match record {
@@ -102,12 +121,18 @@ impl Probe<'_> {
         if keys.is_one() {
             return self.key(&keys.start, with_values);
         }
+        if keys.is_empty() {
+            return true;
+        }
         let backend = self.backend;
-        keys.is_empty()
-            || self.take(KEYS_PER_WALK)
-                && backend.are_keys_at_hand((&keys.start, keys.bound()), |record| {
-                    self.take(1) && backend.is_record_at_hand(record, with_values)
-                })
+        let mut are_records_at_hand = true;
+        // It goes on behind a value that is not at hand, to find out whether there are many.
+        let are_keys_at_hand = self.take(KEYS_PER_WALK)
+            && backend.are_keys_at_hand((&keys.start, keys.bound()), |record| {
+                are_records_at_hand = are_records_at_hand && backend.is_record_at_hand(record, with_values);
+                self.take(1)
+            });
+        are_keys_at_hand && are_records_at_hand
     }
 
     fn keys_of_lease(&mut self, lease: i64) -> bool {

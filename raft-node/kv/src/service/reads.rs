@@ -136,6 +136,10 @@ impl KvService {
         txn: &Txn,
         consistency: Consistency,
     ) -> Result<Option<Done<TxnReply>>, Error> {
+        if txn.has_many_operations() {
+            // As good as the attempt, and far shorter to encode.
+            return self.read(caller, request::Upgrade, consistency).await.map(|_| None);
+        }
         match self.read(caller, request::ShortTxn(txn.clone()), consistency).await {
             Err(Error::Refused(Failure::TooMuchWork)) => Ok(None),
             outcome => outcome.map(Some),

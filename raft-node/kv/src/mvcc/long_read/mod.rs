@@ -1,6 +1,6 @@
 //! Reads that run on other threads, beside each other and beside writes.
 //!
-//! The store's own thread only prepares such a read. It finds out which keys the read may look at, copies their records
+//! The store only prepares such a read. It finds out which keys the read may look at, copies their records
 //! from the active buffer, and makes a [`View`] of all else. From then on no write, flush, sweep or restore concerns the
 //! read.
 
@@ -16,12 +16,14 @@ use super::counts::Tally;
 use super::layout::by_key;
 use super::work::Work;
 use super::{Mvcc, Stop};
-use crate::backend::{Backend, Excerpt, View};
+use crate::backend::{Backend, Excerpt, Reach, View};
 use crate::base::readers::{Allow, Halt, LongRead, Sink};
 use crate::commands::{End, Failure, KeyRange, KeySet, MAX_WORK, Op, Range, RangeReply, Txn, TxnReply, check_revision};
 
 /// Most work of adding up counts of blocks for one read, while writes wait. Further ranges are counted key by key.
 const MAX_PLANNING: u64 = MAX_WORK / 16;
+/// Most blocks whose counts are added up in microseconds.
+const QUICKLY_ADDED: usize = 2048;
 
 /// What the counts of blocks spare a read that wants only the first keys of a range, or none.
 #[derive(Debug)]
@@ -131,10 +133,20 @@ impl Planner<'_> {
 }
 
 impl Mvcc {
-    /// See [`Query::View`](crate::commands::Query::View).
-    pub(super) fn hand_over(&self, backend: &Backend, txn: Txn, wants_counts: bool, ticket: u64) -> Result<(), Stop> {
+    /// See [`Query::View`](crate::commands::Query::View). `None`: with [`Reach::Memory`], that would take more than
+    /// microseconds.
+    pub(super) fn hand_over(
+        &self,
+        backend: &Backend,
+        txn: Txn,
+        wants_counts: bool,
+        ticket: u64,
+        reach: Reach,
+    ) -> Result<Option<()>, Stop> {
+        if reach == Reach::Memory && !self.is_quick_to_plan(&txn) {
+            return Ok(None);
+        }
         self.check_read(&txn)?;
-        let start = self.monitor.readers().take(ticket).ok_or(Failure::NoReader)?;
         let mut planner = Planner {
             mvcc: self,
             wants_counts,
@@ -145,6 +157,12 @@ impl Mvcc {
             changed: KeySet::default(),
         };
         planner.add_txn(&txn);
+        if reach == Reach::Memory
+            && (planner.changed.ranges().next().is_some() || !backend.is_excerpt_short(planner.present.ranges()))
+        {
+            return Ok(None);
+        }
+        let start = self.monitor.readers().take(ticket).ok_or(Failure::NoReader)?;
         let index = planner.changed.ranges().map(|(start, end)| (by_key::before(start), end.map(by_key::before)));
         start(Box::new(Prepared {
             txn,
@@ -158,7 +176,13 @@ impl Mvcc {
             no_excerpt: Excerpt::default(),
             view: backend.view(planner.end.key()),
         }));
-        Ok(())
+        Ok(Some(()))
+    }
+
+    /// Only for one range. If that is a page, the plan may add up all blocks of keys.
+    fn is_quick_to_plan(&self, txn: &Txn) -> bool {
+        let ([], [Op::Range(range)], []) = (&txn.compare[..], &txn.success[..], &txn.failure[..]) else { return false };
+        Page::of(range, range.revision).is_none() || self.counts.blocks() <= QUICKLY_ADDED
     }
 }
 

@@ -835,7 +835,7 @@ fn a_range_or_a_lease_with_many_keys_or_deleted_keys_or_on_the_disk_is_left_to_t
     fn prompt(node: &mut Node) -> [bool; 3] {
         let keys = KeyRange::prefix(b"k");
         [
-            node.answers_promptly(&Query::ShortTxn(Txn::of(Op::Range(Range::of(keys.clone()))))),
+            node.answers_promptly(&Query::Txn(Txn::of(Op::Range(Range::of(keys.clone()))))),
             node.is_prompt(&Command::Txn(Txn::of(delete(keys)))),
             node.is_prompt(&Command::Revoke { lease: 7 }),
         ]
@@ -859,6 +859,26 @@ fn a_range_or_a_lease_with_many_keys_or_deleted_keys_or_on_the_disk_is_left_to_t
     assert_eq!(prompt(&mut many), [false; 3]);
     many.write::<TxnReply>(&Command::Txn(Txn::of(delete(KeyRange::ALL)))).unwrap();
     assert_eq!(prompt(&mut many), [false; 3]);
+}
+
+#[test]
+fn a_long_range_goes_from_the_loop_to_the_pool_unless_much_of_it_has_to_be_copied() {
+    let mut node = Node::with_history();
+    node.upgrade();
+    node.fill(b'f', 100, b"value");
+    node.fill(b'm', 1000, b"value");
+    // Sorts the buffer.
+    node.keys();
+    let range = |prefix| Txn::of(Op::Range(Range::of(KeyRange::prefix(&[prefix]))));
+    assert!(node.answers_promptly(&Query::ShortTxn(range(b'f'))));
+    assert_eq!(node.ask::<TxnReply>(&Query::ShortTxn(range(b'f'))), Err(Failure::TooMuchWork));
+    let monitor = node.store.monitor();
+    for (prefix, is_prompt) in [(b'f', true), (b'm', false)] {
+        let ticket = monitor.readers().enter(Box::new(drop));
+        let view = Query::View { txn: range(prefix), wants_counts: true, ticket: ticket.number };
+        assert_eq!(node.answers_promptly(&view), is_prompt);
+        assert_eq!(monitor.readers().take(ticket.number).is_none(), is_prompt);
+    }
 }
 
 #[test]
