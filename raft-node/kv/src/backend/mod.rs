@@ -8,6 +8,7 @@ mod fetch;
 mod flush;
 mod gaps;
 mod lookup;
+mod preload;
 mod record;
 mod restore;
 mod retention;
@@ -26,6 +27,7 @@ use std::sync::Arc;
 
 pub(super) use gaps::KnownGaps;
 pub(super) use lookup::Reach;
+pub(super) use preload::FEWEST_PRELOADED;
 use raft_core::{GroupId, LogId, LogIndex, SnapshotMeta, Term};
 use raft_storage::{Pace, head_start};
 pub(super) use record::{Record, Value};
@@ -80,8 +82,8 @@ pub(super) struct Backend {
     recent: Recent,
     /// Has the memory that the other two caches leave: see [`fit_value_cache`](Self::fit_value_cache).
     value_cache: Arc<ValueCache>,
-    /// The present records of keys that were put with a separate value, which their next put has to look up. Each change
-    /// updates it, so a flush does not empty it.
+    /// The present records of keys that were put with a separate value, which their next put has to look up, or that
+    /// were [preloaded](Self::preload). Each change updates it, so a flush does not empty it.
     written_records: Recent,
     /// A snapshot is to be cut as soon as no buffer is being written: see `can_cut`.
     cut_is_wanted: bool,

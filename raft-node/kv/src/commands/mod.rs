@@ -319,6 +319,13 @@ pub(crate) fn encode_to(message: &impl Serialize, bytes: &mut BytesMut) {
     raft_node_api::kv::encode(message, bytes);
 }
 
+/// The key of an encoded [`Command::Put`], without a look at the rest.
+pub(crate) fn key_of_put(command: &[u8]) -> Option<&[u8]> {
+    /// Number of the variant.
+    const PUT: u8 = 2;
+    postcard::take_from_bytes(command.strip_prefix(&[MARK, PUT])?).ok().map(|(key, _)| key)
+}
+
 /// Nothing may be left over.
 pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, Failure> {
     decode_within(bytes, MAX_TOTAL)

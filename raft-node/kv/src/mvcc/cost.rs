@@ -32,6 +32,7 @@ fn is_too_large<T>(outcome: Result<T, Stop>) -> Result<bool, Stop> {
 impl Mvcc {
     pub(super) fn cost(&self, backend: &mut Backend, txn: &Txn, most_work: u64) -> Result<Cost, Stop> {
         txn.check(self.max_operations())?;
+        self.preload_txn(backend, txn);
         let work = Work::up_to(most_work);
         let mut estimate =
             Estimate { cost: Cost::default(), deleted: 0, deletes_too_much: false, growth: BTreeMap::new(), work };

@@ -11,7 +11,7 @@ use super::scan::{Item, SLICE_KEYS};
 use super::targets::Targets;
 use super::work::Work;
 use super::{Mvcc, Stop};
-use crate::backend::{Backend, Record, ValueLocation, Visited};
+use crate::backend::{Backend, FEWEST_PRELOADED, Record, ValueLocation, Visited};
 use crate::base::error::KvError;
 use crate::commands::{
     Compare, Failure, Field, KEY_WORK, KeyRange, KeyValue, MAX_REPLY, MAX_WORK, Op, OpReply, Put, Range, RangeReply,
@@ -121,6 +121,9 @@ impl Mvcc {
         is_wanted: bool,
         mut work: Work,
     ) -> Result<TxnReply, Stop> {
+        if txn.may_write() {
+            self.preload_txn(backend, txn);
+        }
         let mut plan = Plan::default();
         self.plan(backend, txn, &mut plan, &mut work)?;
         let targets = self.check_writes(backend, &mut plan, &mut work)?;
@@ -143,6 +146,28 @@ impl Mvcc {
             work.left()?;
         }
         if reply.is_made == is_wanted { Ok(done) } else { Err(Failure::ReplyTooLarge.into()) }
+    }
+
+    /// [Preloads](Backend::preload) keys that are about to be written, if the store's format allows that.
+    pub(crate) fn preload<'k>(&self, backend: &mut Backend, keys: impl Iterator<Item = &'k [u8]>) {
+        if self.is_on() && self.is_upgraded() {
+            backend.preload(keys);
+        }
+    }
+
+    /// The same for the single keys that a transaction compares, or writes if it succeeds.
+    pub(super) fn preload_txn(&self, backend: &mut Backend, txn: &Txn) {
+        if txn.compare.len() + txn.success.len() < FEWEST_PRELOADED {
+            return;
+        }
+        let compared = txn.compare.iter().filter(|compare| compare.keys.is_one());
+        self.preload(backend, compared.map(|compare| &compare.keys.start[..]));
+        let written = txn.success.iter().filter_map(|op| match op {
+            Op::Put(put) => Some(&put.key[..]),
+            Op::Delete { keys, .. } => keys.is_one().then_some(&keys.start[..]),
+            Op::Range(_) | Op::Txn(_) => None,
+        });
+        self.preload(backend, written);
     }
 
     /// Checks the puts and deletes of a plan, and finds what they replace.

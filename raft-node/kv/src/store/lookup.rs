@@ -1,13 +1,15 @@
 //! The keys that encoded commands and queries concern, and whether a command finds them in memory.
 
 use raft_node_api::kv::{check_key, key_of_usual_put};
+use smallvec::SmallVec;
 
 use super::KvStore;
-use crate::commands::is_marked;
+use crate::buffer::AT_ONCE;
+use crate::commands::{is_marked, key_of_put};
 use crate::{Command, Query, auth};
 
 /// The key that an encoded command concerns, in a session or not. A malformed one may have a key, too.
-pub(super) fn key_of_command(command: &[u8]) -> Option<&[u8]> {
+fn key_of_command(command: &[u8]) -> Option<&[u8]> {
     key_of_usual_put(command).or_else(|| Some(without_session(command)?.key_and_value()?.0))
 }
 
@@ -35,6 +37,17 @@ pub(super) fn key_of_query(query: &[u8]) -> Option<&[u8]> {
 }
 
 impl KvStore {
+    /// Looks for the keys of up to [`AT_ONCE`] encoded commands together, before these are applied.
+    pub(super) fn prepare_for<'c>(&mut self, commands: impl Iterator<Item = &'c [u8]>) {
+        if !self.mvcc.is_on() {
+            return self.backend.prefetch_for_writes(commands.filter_map(key_of_command));
+        }
+        let key_of = |command| key_of_put(command).or_else(|| key_of_command(command));
+        let keys: SmallVec<_, AT_ONCE> = commands.filter_map(|command| key_of(self.unwrap(command).1)).collect();
+        self.backend.prefetch_for_writes(keys.iter().copied());
+        self.mvcc.preload(&mut self.backend, keys.into_iter());
+    }
+
     /// Whether an encoded command can be carried out without a look at the disk, or at all sessions. Not for certain: a
     /// block may leave the cache before the command is applied.
     pub(super) fn is_at_hand(&self, command: &[u8]) -> bool {

@@ -366,8 +366,7 @@ impl StateMachine for KvStore {
         let mut ahead = commands();
         for (number, entry) in commands().enumerate() {
             if number % AT_ONCE == 0 && entry.index < index {
-                let next = ahead.by_ref().take(AT_ONCE);
-                self.backend.prefetch_for_writes(next.filter_map(|entry| lookup::key_of_command(entry.payload)));
+                self.prepare_for(ahead.by_ref().take(AT_ONCE).map(|entry| entry.payload));
             }
             if let Some(id) = sharing(entries, &entry, || self.apply_entry(&entry, replies))? {
                 self.begin_checksum(id, entry.id())?;

@@ -11,7 +11,7 @@ use crate::backend::deleted_keys_passed;
 use crate::base::identity::{HISTORY, SEPARATE_VALUES};
 use crate::commands::{
     Command, Compare, Failure, Field, KeyRange, MAX_TOTAL, MemberEdit, Members, Op, Phase, Put, Query, Range, Relation,
-    Txn, TxnReply,
+    Txn, TxnReply, encode,
 };
 use crate::{Answer, Query as NativeQuery, convert_snapshot};
 
@@ -169,7 +169,7 @@ fn counts_pages_puts_and_deletes_read_no_value_that_they_do_not_return() {
         ways.into_iter().map(|way| counters.metric(way)).sum::<u64>() as usize / VALUE
     };
     let range = Range::of(KeyRange::ALL);
-    // The records of all keys are as long as one value, and a delete passes them twice.
+    // The records of all keys are as long as one value.
     for (range, most) in [
         (Range { count_only: true, ..range.clone() }, 1),
         (Range { keys_only: true, ..range.clone() }, 1),
@@ -183,6 +183,27 @@ fn counts_pages_puts_and_deletes_read_no_value_that_they_do_not_return() {
     assert!(values_read(&|node| drop(node.read(&range))) >= 100);
     assert_eq!(values_read(&|node| node.fill(b'k', 50, b"new")), 0);
     assert!(values_read(&|node| write(node, Txn::of(delete(KeyRange::ALL))).unwrap()) <= 2);
+}
+
+#[test]
+fn the_keys_of_many_puts_are_looked_up_in_batches_and_stay_current() {
+    let mut node = upgraded();
+    node.fill(b'k', 80, b"old");
+    node.store.flush().unwrap();
+    let mut node = node.crash();
+    set_perf_stats(PerfStatsLevel::EnableCount);
+    let mut counters = PerfContext::default();
+    counters.reset();
+    node.fill(b'k', 40, b"new");
+    node.log.extend((40..80).map(|at| encode(&Command::Put(Put::new(numbered(b'k', at), "new")))));
+    node.replay(false);
+    assert_eq!(counters.metric(PerfMetric::GetReadBytes), 0);
+    assert!(counters.metric(PerfMetric::MultigetReadBytes) > 0);
+    node.store.flush().unwrap();
+    for at in 0..80 {
+        let found = node.read(&Range::of(KeyRange::one(numbered(b'k', at)))).unwrap().items;
+        assert_eq!((found[0].version, &found[0].value[..]), (2, &b"new"[..]));
+    }
 }
 
 #[test]
