@@ -5,8 +5,9 @@
 use std::cell::Cell;
 use std::ops::ControlFlow::{Break, Continue};
 
-use super::lookup::at_hand;
-use super::walk::{stored_end, walk};
+use rocksdb::ReadTier;
+
+use super::walk::{options_before, stored_end, walk};
 use super::{Backend, Bounds, Reach, Record, Tag};
 use crate::buffer::{Changed, newest};
 use crate::db::layout::DATA;
@@ -93,8 +94,8 @@ impl Backend {
             deleted.set(deleted.get() + usize::from(change.is_none()));
             deleted.get() <= MOST_DELETED
         });
-        let mut options = at_hand();
-        options.set_iterate_upper_bound(stored_end(self.space, tag, end));
+        let mut options = options_before(stored_end(self.space, tag, end));
+        options.set_read_tier(ReadTier::BlockCache);
         options.set_max_skippable_internal_keys(MOST_DELETED as u64);
         let mut stored = self.db.raw_iterator_opt(options);
         stored.seek(self.stored_key(tag, start));

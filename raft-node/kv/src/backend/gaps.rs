@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 use std::ops::Bound::{Excluded, Included, Unbounded};
 
-use rocksdb::{DB, DBRawIterator, ErrorKind, ReadOptions};
+use rocksdb::{DB, DBRawIterator, ErrorKind};
 
 use super::Backend;
-use super::walk::{Bounds, Cursor, Visited, deleted_keys_passed, passed_in_buffers};
+use super::walk::{Bounds, Cursor, Visited, deleted_keys_passed, options_before, passed_in_buffers};
 use crate::MAX_KEY_BYTES;
 use crate::base::error::KvError;
 use crate::db::layout::{DATA, group_key};
@@ -155,8 +155,7 @@ struct GapCursor<'a> {
 
 /// An iterator at the first key from `start` on. It passes so many deleted keys in a row at most; 0: any number.
 fn search<'a>(db: &'a DB, start: &[u8], end: &[u8], most_deleted: u64) -> DBRawIterator<'a> {
-    let mut options = ReadOptions::default();
-    options.set_iterate_upper_bound(end);
+    let mut options = options_before(end);
     options.set_max_skippable_internal_keys(most_deleted);
     let mut iterator = db.raw_iterator_opt(options);
     iterator.seek(start);

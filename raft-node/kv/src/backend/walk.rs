@@ -73,12 +73,19 @@ pub(super) fn stored_end(space: GroupId, tag: u8, end: Option<&[u8]>) -> Vec<u8>
     end.map_or_else(|| group_key(space, tag + 1).to_vec(), |end| stored_key(space, tag, end).to_vec())
 }
 
-/// An iterator that ends where its walk does. Otherwise the search for one more key would go through all deleted keys
-/// behind the end.
-pub(super) fn iterator_before(db: &DB, end: Vec<u8>) -> DBRawIterator<'_> {
+/// For an iterator that ends where its walk does. Otherwise the search for one more key would go through all deleted
+/// keys behind the end.
+pub(super) fn options_before(end: impl Into<Vec<u8>>) -> ReadOptions {
     let mut options = ReadOptions::default();
     options.set_iterate_upper_bound(end);
-    db.raw_iterator_opt(options)
+    // The last iterator that needs an old file would otherwise delete it, perhaps on the node's loop.
+    options.set_background_purge_on_iterator_cleanup(true);
+    options
+}
+
+/// An iterator with [these options](options_before).
+pub(super) fn iterator_before(db: &DB, end: Vec<u8>) -> DBRawIterator<'_> {
+    db.raw_iterator_opt(options_before(end))
 }
 
 /// Shows `visit` each key and its stored value, in order and without a copy, until it breaks off; returns what it said

@@ -148,8 +148,6 @@ pub(crate) fn file_options(options: &KvOptions, index: IndexLayout) -> Result<Op
     db.set_compression_type(DBCompressionType::Lz4);
     separate_large_values(&mut db, &cache);
     db.set_max_background_jobs(2);
-    // The node's loop has iterators, too. The last one that needs an old file would otherwise delete it.
-    db.set_avoid_unnecessary_blocking_io(true);
     // One thread writes, so concurrent inserts would cost and bring nothing.
     db.set_allow_concurrent_memtable_write(false);
     db.set_enable_write_thread_adaptive_yield(false);
