@@ -191,6 +191,11 @@ impl List {
         positions.map(|position| self.item(position))
     }
 
+    /// Number of keys.
+    pub(crate) fn len(&self) -> usize {
+        self.full.iter().map(|(_, block)| block.entries.len()).sum::<usize>() + self.open.entries.len()
+    }
+
     /// Memory that it takes, roughly.
     pub(crate) fn bytes(&self) -> usize {
         self.bytes

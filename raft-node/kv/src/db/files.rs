@@ -47,9 +47,9 @@ impl Files {
         path
     }
 
-    /// Reads the files once. RocksDB has dropped them from the page cache while it wrote them.
-    pub(crate) fn load_into_page_cache(&self) -> io::Result<()> {
-        self.paths.iter().try_for_each(|path| {
+    /// Reads the first so many files once. RocksDB has dropped them from the page cache while it wrote them.
+    pub(crate) fn load_into_page_cache(&self, count: usize) -> io::Result<()> {
+        self.paths.iter().take(count).try_for_each(|path| {
             io::copy(&mut io::BufReader::with_capacity(256 << 10, File::open(path)?), &mut io::sink()).map(drop)
         })
     }

@@ -26,7 +26,8 @@ use super::layout::{applied_entry, data_key, group_key, session_key, tagged_key}
 use super::open::KvOptions;
 use super::tables::{TableError, Tables};
 use super::tuning::{IndexLayout, file_options};
-use crate::buffer::Buffer;
+use crate::buffer::list::List;
+use crate::buffer::{Buffer, LARGE_VALUE_BYTES};
 
 /// Rate of a flush that is not urgent, in bytes of keys and values a second.
 const BYTES_PER_SECOND: f64 = 24e6;
@@ -134,7 +135,7 @@ pub(super) fn files_of(db: &DB, options: &KvOptions, full: &Full, is_urgent: &At
     let files = tables.finish()?;
     // With history, each put looks up its key.
     if !buffer.tagged.is_empty() {
-        files.load_into_page_cache()?;
+        files.load_into_page_cache(files.paths.len() - usize::from(has_tail_of_large_values(buffer)))?;
     }
     Ok(files)
 }
@@ -142,6 +143,13 @@ pub(super) fn files_of(db: &DB, options: &KvOptions, full: &Full, is_urgent: &At
 /// The first of history's new values and the bytes of all, if they are worth a file.
 pub(super) fn value_tail_of(buffer: &Buffer) -> Option<(&[u8], usize)> {
     buffer.tagged.appended(VALUE).filter(|(_, bytes)| *bytes >= LEAST_WITH_TAIL)
+}
+
+/// Whether the last file of a buffer has only values that are large on average. Reading one of these from the disk when
+/// it is wanted costs no more than reading it in advance, and most are never wanted.
+fn has_tail_of_large_values(buffer: &Buffer) -> bool {
+    let values = buffer.tagged.list(VALUE).map_or(0, List::len);
+    value_tail_of(buffer).is_some_and(|(_, bytes)| bytes >= values * LARGE_VALUE_BYTES)
 }
 
 /// The number of keys that come before the tail of a buffer, if that is worth a file. Only costs depend on this.

@@ -220,3 +220,17 @@ fn nothing_is_ingested_while_compactions_are_far_behind() {
         eventually_blocking("compacted", || suits(&db, &next, 0));
     }
 }
+
+#[test]
+fn only_a_tail_of_large_values_is_left_out_of_the_page_cache() {
+    let large = LARGE_VALUE_BYTES;
+    for (length, bytes, is_left_out) in
+        [(large, LEAST_WITH_TAIL, true), (large / 2, LEAST_WITH_TAIL, false), (large, large, false)]
+    {
+        let mut buffer = Buffer::default();
+        for number in 0..bytes / length {
+            buffer.tagged.append(VALUE, &number.to_be_bytes(), &[&vec![7; length]]);
+        }
+        assert_eq!(has_tail_of_large_values(&buffer), is_left_out, "{bytes} bytes in values of {length}");
+    }
+}
