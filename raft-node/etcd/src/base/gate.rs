@@ -50,6 +50,11 @@ impl Gate {
         Gate { waker: signal.clone().into(), signal, task: Waker::noop().clone() }
     }
 
+    /// The waker that the part gets.
+    pub(crate) fn waker(&self) -> Waker {
+        self.waker.clone()
+    }
+
     /// Lets the next poll through, after a change to what the part waits for. The task is not woken.
     pub(crate) fn open(&self) {
         self.signal.state.swap(WOKEN, AcqRel);

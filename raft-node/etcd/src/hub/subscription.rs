@@ -18,6 +18,7 @@ use super::synced::{self, Mark, Queue};
 use super::unsynced::{self, Backlog};
 use super::{Hub, PAUSE, WatcherId};
 use crate::base::budget::{Budget, Charge};
+use crate::base::gate::Gate;
 
 /// Most watchers of a node.
 const MAX_WATCHERS: i64 = 1 << 18;
@@ -33,6 +34,8 @@ pub(crate) struct Subscription {
     queued: mpsc::UnboundedReceiver<synced::SyncedItem>,
     backlog: Arc<Backlog>,
     read: mpsc::UnboundedReceiver<(WatcherId, unsynced::CatchUpItem)>,
+    /// Stands before `read`, which is empty while all watchers are synced.
+    read_gate: Gate,
     /// Whether the last delivery came from the backlog, which so gets room again.
     has_taken_backlog: bool,
     buffered: Arc<Budget>,
@@ -73,6 +76,7 @@ impl Subscription {
             queued,
             backlog,
             read,
+            read_gate: Gate::new(),
             has_taken_backlog: false,
             buffered,
             pause: None,
@@ -158,7 +162,9 @@ impl Subscription {
             }
             let delivery = if queue_is_next && let Poll::Ready(item) = self.poll_queued(context) {
                 self.take_queued(item)
-            } else if let Poll::Ready(Some((token, item))) = self.read.poll_recv(context) {
+            } else if let Poll::Ready(Some((token, item))) =
+                self.read_gate.poll(context, |context| self.read.poll_recv(context))
+            {
                 self.take_read(token, item)?
             } else {
                 let item = ready!(self.poll_queued(context));

@@ -7,26 +7,24 @@
 //! turn: the scheduler would poll the whole task once more, and wake another thread to look for work.
 
 use std::future::poll_fn;
-use std::pin::{Pin, pin};
+use std::pin::pin;
 use std::sync::Arc;
-use std::task::{Context, Poll};
+use std::task::Context;
 
-use futures_util::StreamExt as _;
-use futures_util::future::BoxFuture;
-use futures_util::stream::FuturesUnordered;
 use parking_lot::Mutex;
 use tokio::task::coop::unconstrained;
 
+use super::calls::{Call, Calls};
 use crate::base::gate::Gate;
 
-/// Most rounds in a turn of the task. The first reads the requests, the second begins their calls, and the third finds
-/// that nothing is left to do.
-const ROUNDS: usize = 3;
+/// Most rounds in a turn of the task. A request on a stream needs them all: it is read, read ahead and answered, and its
+/// call then wakes itself.
+const ROUNDS: usize = 4;
 
 /// Takes the calls from the connection.
 #[derive(Clone, Default)]
 pub(crate) struct Executor {
-    new: Arc<Mutex<Vec<BoxFuture<'static, ()>>>>,
+    new: Arc<Mutex<Vec<Call>>>,
 }
 
 impl<F: Future<Output = ()> + Send + 'static> hyper::rt::Executor<F> for Executor {
@@ -40,20 +38,16 @@ impl Executor {
     pub(crate) async fn run<T>(&self, connection: impl Future<Output = T>) -> T {
         let mut connection = pin!(connection);
         let mut connection_gate = Gate::new();
-        let mut calls = FuturesUnordered::new();
+        let mut turn = Gate::new();
+        let mut calls = Calls::new(turn.waker());
         let mut round = |context: &mut Context<'_>| {
             // The calls come first, so that the connection sends what they have made. Tokio's budget is for a task, and
-            // would be used up by a few calls. `calls` polls each once, and then yields.
-            while Pin::new(&mut unconstrained(calls.next())).poll(context) == Poll::Ready(Some(())) {}
+            // would be used up by a few calls.
+            let _ = pin!(unconstrained(async { calls.poll_woken() })).poll(context);
             let outcome = connection_gate.poll(context, |context| connection.as_mut().poll(context));
-            let mut new = self.new.lock();
-            if !new.is_empty() {
-                calls.extend(new.drain(..));
-                context.waker().wake_by_ref();
-            }
+            self.new.lock().drain(..).for_each(|call| calls.push(call));
             outcome
         };
-        let mut turn = Gate::new();
         poll_fn(|context| turn.poll_up_to(ROUNDS, context, &mut round)).await
     }
 }
@@ -61,12 +55,33 @@ impl Executor {
 #[cfg(test)]
 mod tests {
     use std::cell::Cell;
+    use std::task::{Poll, Waker};
 
     use hyper::rt::Executor as _;
     use tokio::sync::{mpsc, oneshot};
 
     use super::*;
     use crate::base::gate::tests::Task;
+
+    #[test]
+    fn all_streams_that_are_ready_send_in_one_turn_although_each_wakes_itself() {
+        const STREAMS: usize = 1000;
+        let executor = Executor::default();
+        let (send, frames) = mpsc::unbounded_channel();
+        for _ in 0..STREAMS {
+            let mut send = Some(send.clone());
+            executor.execute(poll_fn(move |context| {
+                if let Some(send) = send.take() {
+                    send.send(()).unwrap();
+                    context.waker().wake_by_ref();
+                }
+                Poll::Pending
+            }));
+        }
+        let running = pin!(executor.run(std::future::pending::<()>()));
+        assert!(running.poll(&mut Context::from_waker(Waker::noop())).is_pending());
+        assert_eq!(frames.len(), STREAMS);
+    }
 
     #[test]
     fn a_lone_call_takes_one_turn_for_its_request_and_one_for_its_reply() {

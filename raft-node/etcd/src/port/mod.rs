@@ -1,6 +1,7 @@
 //! The port: sockets, TLS and HTTP/2, and when it is open.
 
 // Each module imports only those above it.
+mod calls;
 mod huffman;
 
 mod answer;
