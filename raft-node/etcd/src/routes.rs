@@ -8,7 +8,7 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use http_body_util::{Either, Empty};
 use hyper::body::Incoming;
-use hyper::header::{CONTENT_LENGTH, CONTENT_TYPE, HeaderValue, ORIGIN};
+use hyper::header::{CONTENT_LENGTH, CONTENT_TYPE, HeaderName, HeaderValue, ORIGIN};
 use hyper::http::request::Parts;
 use hyper::{HeaderMap, Method, Request, StatusCode};
 use raft_node_cluster::monitoring;
@@ -42,6 +42,10 @@ const PLAIN: &str = "text/plain; charset=utf-8";
 const BOTH_STREAMS: &str = "bidi_stream";
 const AUTHENTICATE: &str = "/etcdserverpb.Auth/Authenticate";
 const WATCH: &str = "/etcdserverpb.Watch/Watch";
+
+static CLIENT_VERSION: HeaderName = HeaderName::from_static("client-api-version");
+static HAS_LEADER: HeaderName = HeaderName::from_static("hasleader");
+static HAS_LEADER_IN_GATEWAY: HeaderName = HeaderName::from_static("grpc-metadata-hasleader");
 
 /// Who may call a route while authentication is on.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -188,7 +192,7 @@ const UNSUPPORTED: [(&str, &str, &str); 2] = [
 async fn read<Q: Message, R: Reply, F>(
     mut call: Call,
     body: RequestBody,
-    handler: fn(Arc<Client>, Q) -> F,
+    handler: impl FnOnce(Arc<Client>, Q) -> F,
 ) -> Result<Response, Status>
 where
     F: Future<Output = Result<R, Status>>,
@@ -202,7 +206,7 @@ where
 async fn write<Q: Message, R: Reply, F>(
     mut call: Call,
     body: RequestBody,
-    handler: fn(Arc<Client>, Q) -> F,
+    handler: impl FnOnce(Arc<Client>, Q) -> F,
 ) -> Result<Response, Status>
 where
     F: Future<Output = Result<R, Status>>,
@@ -217,7 +221,7 @@ where
 async fn wait<Q: Message, R: Reply, F>(
     mut call: Call,
     body: RequestBody,
-    handler: fn(Arc<Client>, Q) -> F,
+    handler: impl FnOnce(Arc<Client>, Q) -> F,
 ) -> Result<Response, Status>
 where
     F: Future<Output = Result<R, Status>>,
@@ -232,7 +236,7 @@ where
 async fn secret<Q: Message, R: Reply, F>(
     mut call: Call,
     body: RequestBody,
-    handler: fn(Arc<Client>, Q) -> F,
+    handler: impl FnOnce(Arc<Client>, Q) -> F,
 ) -> Result<Response, Status>
 where
     F: Future<Output = Result<R, Status>>,
@@ -298,7 +302,7 @@ pub(super) async fn respond(client: Arc<Client>, request: Request<RequestBody>) 
     let (route, api, began) = (&ROUTES[position], client.api.clone(), Instant::now());
     let started = Arc::new(api.metrics.grpc.start(position));
     let is_stream = route.kind != UNARY;
-    api.metrics.grpc.count_client(head.headers.get("client-api-version").map_or(&[], HeaderValue::as_bytes), is_stream);
+    api.metrics.grpc.count_client(head.headers.get(&CLIENT_VERSION).map_or(&[], HeaderValue::as_bytes), is_stream);
     let method = route.method();
     let admit = || {
         if head.method != Method::POST {
@@ -382,7 +386,7 @@ async fn authorized(mut call: Call, route: &Route, headers: &HeaderMap) -> Resul
 }
 
 fn needs_leader(headers: &HeaderMap, format: Format) -> bool {
-    let name = if format == Format::Grpc { "hasleader" } else { "grpc-metadata-hasleader" };
+    let name = if format == Format::Grpc { &HAS_LEADER } else { &HAS_LEADER_IN_GATEWAY };
     headers.get(name).is_some_and(|value| value == "true")
 }
 

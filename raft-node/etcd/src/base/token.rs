@@ -2,7 +2,11 @@
 
 use aws_lc_rs::digest::{SHA256, digest};
 use hyper::HeaderMap;
-use hyper::header::HeaderValue;
+use hyper::header::{AUTHORIZATION, HeaderName, HeaderValue};
+
+/// The headers that may have a token.
+static HEADERS: [HeaderName; 3] =
+    [HeaderName::from_static("token"), AUTHORIZATION, HeaderName::from_static("grpc-metadata-token")];
 
 pub(crate) struct Secret(u128);
 
@@ -22,7 +26,7 @@ impl Secret {
 
 /// The token of a request, if it has one.
 pub(crate) fn find(headers: &HeaderMap) -> Option<&[u8]> {
-    let values = ["token", "authorization", "grpc-metadata-token"].into_iter().filter_map(|name| headers.get(name));
+    let values = HEADERS.iter().filter_map(|name| headers.get(name));
     let token = values.map(HeaderValue::as_bytes).find(|value| !value.is_empty())?;
     match token.split_at_checked("Bearer ".len()) {
         Some((scheme, token)) if scheme.eq_ignore_ascii_case(b"Bearer ") => Some(token),

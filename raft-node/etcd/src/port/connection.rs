@@ -131,14 +131,14 @@ async fn serve_http(client: Client, stream: impl AsyncRead + AsyncWrite + Unpin 
     let read_ahead = api.metrics.buffered.part(READ_AHEAD);
     let service = service_fn(|request| {
         let is_http1 = request.version() != Version::HTTP_2;
-        let response = routes::respond(client.clone(), with_body(request, &read_ahead, &executor));
+        let request = with_body(request, &read_ahead, &executor);
         let client = client.clone();
         async move {
             // With HTTP/1, all that has arrived until the response belongs to this call.
             if is_http1 {
                 client.activity.set_unfinished(false);
             }
-            let response = response.await;
+            let response = routes::respond(client.clone(), request).await;
             if is_http1 {
                 client.activity.set_unfinished(false);
             }

@@ -185,7 +185,7 @@ impl Call {
     pub(crate) async fn carry_out<Q: Message, R: Reply, F>(
         &self,
         request: Q,
-        handler: fn(Arc<Client>, Q) -> F,
+        handler: impl FnOnce(Arc<Client>, Q) -> F,
     ) -> Result<R, Status>
     where
         F: Future<Output = Result<R, Status>>,

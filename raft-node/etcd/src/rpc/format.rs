@@ -6,7 +6,7 @@ use bytes::{BufMut as _, Bytes};
 use futures_util::stream::{self, BoxStream, Stream, StreamExt as _};
 use http_body_util::{Either, Empty, StreamBody};
 use hyper::body::Frame;
-use hyper::header::{CONTENT_LENGTH, CONTENT_TYPE, HeaderValue};
+use hyper::header::{CONTENT_LENGTH, CONTENT_TYPE, HeaderName, HeaderValue};
 use hyper::{HeaderMap, StatusCode};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -85,6 +85,13 @@ fn add_status(headers: &mut HeaderMap, status: &Status) {
     let _ = status.add_header(headers);
 }
 
+/// The [`trailers`] of a call that has succeeded. They need no [`Status`], which costs more than they do.
+fn success_trailers() -> Frame<Bytes> {
+    let mut trailers = HeaderMap::with_capacity(1);
+    trailers.insert(const { HeaderName::from_static("grpc-status") }, const { HeaderValue::from_static("0") });
+    Frame::trailers(trailers)
+}
+
 fn trailers(status: &Status) -> Frame<Bytes> {
     let mut trailers = HeaderMap::new();
     add_status(&mut trailers, status);
@@ -94,8 +101,11 @@ fn trailers(status: &Status) -> Frame<Bytes> {
 impl Format {
     fn with_body(self, body: Body) -> Response {
         let mut response = Response::new(body);
-        let kind = if self == Format::Grpc { "application/grpc" } else { "application/json" };
-        response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(kind));
+        let kind = match self {
+            Format::Grpc => const { HeaderValue::from_static("application/grpc") },
+            Format::Json => const { HeaderValue::from_static("application/json") },
+        };
+        response.headers_mut().insert(CONTENT_TYPE, kind);
         response
     }
 
@@ -106,7 +116,7 @@ impl Format {
     /// The response that has one encoded message.
     pub(crate) fn success(self, message: Bytes) -> Response {
         match self {
-            Format::Grpc => self.respond(stream::iter([Frame::data(message), trailers(&Status::new(Code::Ok, ""))])),
+            Format::Grpc => self.respond(stream::iter([Frame::data(message), success_trailers()])),
             Format::Json => document(StatusCode::OK, message),
         }
     }

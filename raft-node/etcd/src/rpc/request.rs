@@ -7,6 +7,7 @@ use std::io::Read as _;
 use bytes::{Buf as _, Bytes, BytesMut};
 use flate2::bufread::MultiGzDecoder;
 use hyper::HeaderMap;
+use hyper::header::HeaderName;
 use prost::encoding::{DecodeContext, WireType, decode_key, skip_field};
 use raft_node_etcd_proto::etcdserverpb::TxnRequest;
 use raft_node_kv::commands::{Failure, MAX_DEPTH, MAX_TOTAL};
@@ -30,6 +31,8 @@ const GROWTH: usize = 8;
 /// Most characters of the reason why a request is malformed. It may quote the request.
 const LONGEST_REASON: usize = 1000;
 
+static ENCODING: HeaderName = HeaderName::from_static("grpc-encoding");
+
 /// How a gRPC client compresses the messages that it marks as compressed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Compression {
@@ -39,7 +42,7 @@ pub(crate) enum Compression {
 
 impl Compression {
     pub(crate) fn of(headers: &HeaderMap) -> Self {
-        match headers.get("grpc-encoding") {
+        match headers.get(&ENCODING) {
             Some(name) if name == "gzip" => Compression::Gzip,
             _ => Compression::Unsupported,
         }
