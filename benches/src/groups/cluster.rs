@@ -46,11 +46,10 @@ pub(crate) struct Loaded {
     /// Latencies in microseconds, of the process where they are worst: the median, and the 99th percentile.
     pub(crate) median: u64,
     pub(crate) slowest: u64,
-    pub(crate) failures: u64,
 }
 
 impl Loaded {
-    /// From the answers of the processes.
+    /// From the answers of the processes. Fails if a write has failed.
     fn of(answers: Vec<Vec<u64>>) -> Result<Loaded> {
         let mut loaded = Loaded::default();
         for numbers in answers {
@@ -58,7 +57,7 @@ impl Loaded {
             loaded.writes += writes;
             loaded.median = loaded.median.max(median);
             loaded.slowest = loaded.slowest.max(slowest);
-            loaded.failures += failures;
+            ensure!(failures == 0, "{failures} writes failed: there was an election, or the machine is too busy");
         }
         Ok(loaded)
     }
@@ -220,10 +219,15 @@ impl Cluster {
 
     /// Has clients write for `seconds`: so many for each group, or in a typed cluster so many in all.
     pub(crate) fn load(&mut self, clients: u64, size: usize, seconds: u64) -> Result<Loaded> {
-        let loaded = Loaded::of(self.ask(&format!("load {clients} {size} {seconds}"))?)?;
-        let failures = loaded.failures;
-        ensure!(failures == 0, "{failures} writes failed: there was an election, or the machine is too busy");
-        Ok(loaded)
+        Loaded::of(self.ask(&format!("load {clients} {size} {seconds}"))?)
+    }
+
+    /// Has so many `writers` send `large` commands to one shard for `seconds`, beside `small` commands for the other shards.
+    /// Returns the results of the busy shard, and of the others.
+    pub(crate) fn busy(&mut self, writers: u64, large: usize, small: usize, seconds: u64) -> Result<[Loaded; 2]> {
+        let mut busy = self.ask(&format!("busy {writers} {large} {small} {seconds}"))?;
+        let quiet = busy.iter_mut().map(|numbers| numbers.split_off(numbers.len() / 2)).collect();
+        Ok([Loaded::of(busy)?, Loaded::of(quiet)?])
     }
 
     /// Ends the processes in an orderly way.

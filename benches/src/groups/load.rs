@@ -49,6 +49,15 @@ where
     W: Fn() -> F + Send + 'static,
     F: Future<Output = Result<()>> + Send,
 {
+    pausing(writers, Duration::ZERO, seconds).await
+}
+
+/// Like [`closed`], with a `pause` after each write.
+pub(crate) async fn pausing<W, F>(writers: impl Iterator<Item = W>, pause: Duration, seconds: u64) -> Result<Vec<u64>>
+where
+    W: Fn() -> F + Send + 'static,
+    F: Future<Output = Result<()>> + Send,
+{
     let end = Instant::now() + Duration::from_secs(seconds);
     let mut clients = JoinSet::new();
     for write in writers {
@@ -57,6 +66,8 @@ where
             while Instant::now() < end {
                 if !seen.write(write()).await {
                     tokio::time::sleep(Duration::from_millis(10)).await;
+                } else if !pause.is_zero() {
+                    tokio::time::sleep(pause).await;
                 }
             }
             seen

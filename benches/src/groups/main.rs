@@ -7,6 +7,7 @@
 //! cargo xtask bench groups -- --awake --groups 1           # what idle groups would cost if they did not sleep
 //! cargo xtask bench groups -- --not-prompt                 # state machines that may not work on the loop's thread
 //! cargo xtask bench groups -- --idle 0 --groups 1 --shards 0,10,100   # typed shards beside one `Replica`
+//! cargo xtask bench groups -- --busy 32                    # only quiet shards beside a busy one
 //! ```
 //!
 //! First all groups are idle: memory, CPU time and messages of a process, for each group. Then the same number of clients writes to 1, 10, 100 or more groups, whose leaders
@@ -65,6 +66,12 @@ struct Args {
     /// Bytes of a command
     #[arg(long, default_value_t = 256)]
     size: usize,
+    /// Measure only quiet shards beside a busy one with so many writers, one measurement each
+    #[arg(long, value_delimiter = ',')]
+    busy: Vec<u64>,
+    /// Bytes of a command in the busy shard
+    #[arg(long, default_value_t = 1_000_000)]
+    busy_size: usize,
     /// Length of each measurement
     #[arg(long, default_value_t = 10, value_parser = clap::value_parser!(u64).range(1..))]
     seconds: u64,
@@ -96,28 +103,38 @@ fn main() -> Result<()> {
             None => member::run(node, dir, engine),
         };
     }
+    let rows = if args.busy.is_empty() {
+        all_rows(&args, engine)?
+    } else {
+        args.busy.iter().map(|writers| busy_shard(&args, engine, *writers)).collect::<Result<_>>()?
+    };
+    println!("{}", serde_json::to_string(&rows)?);
+    Ok(())
+}
+
+/// Measures idle groups and groups under load, and then the same for typed shards.
+fn all_rows(args: &Args, engine: EngineName) -> Result<Vec<Row>> {
     let mut rows = Vec::new();
     if args.idle > 0 {
-        rows.push(idle(&args, engine)?);
+        rows.push(idle(args, engine)?);
     }
     for groups in args.groups.iter().map(|groups| *groups.max(&1)) {
         for &clients in &args.clients {
             for engine in args.engines(groups) {
-                rows.push(spread(&args, engine, groups, clients)?);
+                rows.push(spread(args, engine, groups, clients)?);
             }
         }
     }
     let idle = args.idle_shards.unwrap_or(args.idle.try_into()?);
     if idle > 0 {
-        rows.push(idle_shards(&args, engine, idle)?);
+        rows.push(idle_shards(args, engine, idle)?);
     }
     for &shards in &args.shards {
         for &clients in &args.clients {
-            rows.extend(typed_load(&args, engine, shards, clients)?);
+            rows.extend(typed_load(args, engine, shards, clients)?);
         }
     }
-    println!("{}", serde_json::to_string(&rows)?);
-    Ok(())
+    Ok(rows)
 }
 
 /// One measurement: what it is of, and its figures, each with the title of its column.
@@ -220,6 +237,28 @@ fn typed_load(args: &Args, engine: EngineName, shards: u32, clients: u64) -> Res
         threads,
         Row { labels: load_labels(what, engine, clients), figures: load_figures(args, &loaded, &before, &after) },
     ])
+}
+
+/// Measures the latency of quiet shards beside one with so many `writers` of large commands. The writers are spread over the
+/// nodes, and each node has a client for each quiet shard.
+fn busy_shard(args: &Args, engine: EngineName, writers: u64) -> Result<Row> {
+    /// Each node leads two of them.
+    const QUIET_SHARDS: u32 = 6;
+    let mut cluster = Cluster::start(engine, Layer::Typed { shards: 1 + QUIET_SHARDS })?;
+    cluster.create()?;
+    cluster.busy(writers, args.busy_size, args.size, 1).context("warm-up")?;
+    let [busy, quiet] = cluster.busy(writers, args.busy_size, args.size, args.seconds)?;
+    cluster.stop()?;
+    let figures = vec![
+        ("busy writes/s", busy.writes as f64 / args.seconds as f64),
+        ("busy p50 us", busy.median as f64),
+        ("busy p99 us", busy.slowest as f64),
+        ("quiet p50 us", quiet.median as f64),
+        ("quiet p99 us", quiet.slowest as f64),
+        ("busy p99 / quiet p99", busy.slowest as f64 / quiet.slowest.max(1) as f64),
+    ];
+    let labels = vec![("writers in the busy shard", writers.to_string()), ("engine", name(engine).to_owned())];
+    Ok(Row { labels, figures })
 }
 
 fn load_labels(groups: String, engine: EngineName, clients: u64) -> Vec<(&'static str, String)> {

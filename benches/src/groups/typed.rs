@@ -1,6 +1,7 @@
 //! A node process that runs a typed application: as one `Replica`, or in `Shards`.
 
 use std::path::Path;
+use std::time::Duration;
 
 use anyhow::{Result, bail};
 use raft_core::NodeId;
@@ -12,6 +13,9 @@ use tokio::task::JoinSet;
 use crate::cluster::NODES;
 use crate::member::{Site, commands, process_figures, say};
 use crate::{load, threads};
+
+/// The pause of a quiet shard's client between two commands.
+const QUIET_PAUSE: Duration = Duration::from_millis(20);
 
 /// Counts the bytes of its commands.
 #[derive(Default, Serialize, Deserialize)]
@@ -47,6 +51,9 @@ pub(crate) fn run(id: u64, dir: &Path, engine: EngineName, shards: u32) -> Resul
             ["serve"] => runtime.block_on(node.serve())?,
             ["load", clients, size, seconds] => {
                 runtime.block_on(node.load(clients.parse()?, size.parse()?, seconds.parse()?))?
+            }
+            ["busy", writers, large, small, seconds] => {
+                runtime.block_on(node.busy(writers.parse()?, large.parse()?, small.parse()?, seconds.parse()?))?
             }
             ["stop"] => {
                 node.home().shutdown();
@@ -125,6 +132,20 @@ impl Node {
             move || node.clone().submit(client, command.clone())
         });
         load::closed(writers, seconds).await
+    }
+
+    /// Runs this node's share of the `writers` of `large` commands in shard 0, and a client with `small` commands for each
+    /// other shard. Returns the figures of the former, and then those of the latter.
+    async fn busy(&self, writers: u64, large: usize, small: usize, seconds: u64) -> Result<Vec<u64>> {
+        let Node::Shards(_, shards) = self else { bail!("a `Replica` has no shards") };
+        let writer = |shard: u64, size: usize| {
+            let node = self.clone();
+            move || node.clone().submit(shard, "x".repeat(size))
+        };
+        let busy = load::closed(self.own_share(writers).map(|_| writer(0, large)), seconds);
+        let quiet = load::pausing((1..u64::from(*shards)).map(|shard| writer(shard, small)), QUIET_PAUSE, seconds);
+        let (busy, quiet) = tokio::try_join!(busy, quiet)?;
+        Ok([busy, quiet].concat())
     }
 
     /// This node's part of the numbers below `count`. A block, because the leaders of the shards go round the nodes.

@@ -89,7 +89,7 @@ fn report(args: &GroupsArgs, runs: &[Vec<Row>]) -> Result<Outcome> {
         }
     }
     outcome.note("medians; the clients run inside the nodes, so the rates do not compare with those of other trials");
-    for (y, points) in YS.into_iter().zip(points) {
+    for (y, points) in YS.into_iter().zip(points).filter(|(_, points)| !points.is_empty()) {
         let axis = Axis::of(X, points.iter().map(|(place, _)| (*place, place.to_string())));
         outcome.chart(y, axis, Axis::linear(y), vec![Series::new("median", 0, points)]);
     }

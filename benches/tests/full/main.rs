@@ -28,3 +28,10 @@ fn groups_and_shards_are_founded_and_take_commands() {
     let load = ["--idle=0", "--groups=3", "--shards=3", "--clients=3", "--seconds=1"];
     assert!(figure("groups", &[&program[..], &load].concat(), "3 shards", 3) > 0.0);
 }
+
+#[test]
+fn quiet_shards_take_commands_beside_a_busy_one() {
+    let program = ["--example", env!("CARGO_BIN_EXE_raft-groups"), "--repetitions", "1", "--"];
+    let load = ["--busy=3", "--busy-size=100000", "--seconds=1"];
+    assert!(figure("groups", &[&program[..], &load].concat(), "3", 2) > 0.0);
+}
