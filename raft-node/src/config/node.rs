@@ -77,7 +77,7 @@ pub struct NodeConfig {
     pub snapshot_bytes_per_second: u64,
     /// Storage engine of the log. Absent: the one that made the data directory; in a new one, RocksDB.
     pub engine: Option<Engine>,
-    /// Whether the writes of a journal bypass the kernel's page cache.
+    /// Whether the log bypasses the kernel's page cache.
     pub direct_io: bool,
     /// Memory for the key-value store.
     pub kv: KvOptions,

@@ -244,6 +244,7 @@ fn node_settings(config: &NodeConfig, tls: watch::Receiver<TlsIdentity>) -> Node
     node.net = config.net_settings();
     node.storage.engine = config.engine;
     node.storage.journal.direct_io = config.direct_io;
+    node.storage.rocksdb.direct_io = config.direct_io;
     node.scrub_rate = config.scrub_bytes_per_second;
     node.scrub_pause = config.scrub_pause;
     node.home = GroupOptions::new().join(config.join).snapshot_policy(config.snapshot.clone()).tune(tune);

@@ -194,7 +194,7 @@ impl JournalStorage {
         let accepts_short = if_short == IfShort::Accept;
         let is_meta_short = accepts_short && rocks::copies::is_short(&dir.join(META), &mut marks)?;
         let required = if accepts_short { &marks.without_end() } else { &marks };
-        let meta_options = Options { accepts_short_wal: is_meta_short, ..small() };
+        let meta_options = Options { accepts_short_wal: is_meta_short, direct_io: false, ..small() };
         // Opening `meta` locks the directory.
         let mut meta = RocksStorage::open_without_records(&dir.join(META), owner, &meta_options, required)?;
         file::settle_names(dir).map_err(|error| StorageError::engine("sync the log's directory", error))?;

@@ -11,10 +11,6 @@ use std::path::Path;
 /// RocksDB only checks that a file can be opened for that. Some file systems allow it and then refuse the writes, and a
 /// flush that fails stops the log.
 pub(super) fn is_possible(dir: &Path) -> bool {
-    #[cfg(test)]
-    if tests::IS_REFUSED.get() {
-        return false;
-    }
     let written = write_sector(dir);
     if let Err(error) = &written {
         tracing::debug!(dir = %dir.display(), %error, "no direct I/O: the log is flushed through the page cache");
@@ -47,18 +43,12 @@ fn write_sector(_dir: &Path) -> io::Result<()> {
 
 #[cfg(test)]
 mod tests {
-    use std::cell::Cell;
     use std::fs;
 
     use raft_core::{GroupId, LogIndex, NodeId};
 
     use super::*;
     use crate::{Identity, Options, RocksStorage, Storage as _};
-
-    thread_local! {
-        /// On this thread, every file system refuses direct I/O.
-        pub(super) static IS_REFUSED: Cell<bool> = const { Cell::new(false) };
-    }
 
     fn is_flushed_directly(dir: &Path) -> bool {
         let files = fs::read_dir(dir).unwrap().map(|file| file.unwrap().path());
@@ -67,16 +57,22 @@ mod tests {
     }
 
     #[test]
-    fn a_log_is_flushed_directly_only_where_that_is_possible_and_opens_either_way() {
+    fn a_probe_that_fails_is_no_error() {
+        let dir = tempfile::tempdir().unwrap();
+        assert!(!is_possible(&dir.path().join("absent")));
+    }
+
+    #[test]
+    fn a_log_is_flushed_directly_only_where_that_is_wanted_and_possible_and_opens_either_way() {
         let dir = tempfile::tempdir().unwrap();
         let identity = Identity::new("test", NodeId(1));
         let is_possible = is_possible(dir.path());
         assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 0, "the probe leaves no file");
         // Each open flushes what the one before has written.
-        for (last, is_refused) in (0..).zip([false, true, false, true]) {
-            IS_REFUSED.set(is_refused);
-            let mut storage = RocksStorage::open(dir.path(), &identity, &Options::default()).unwrap();
-            assert_eq!(is_flushed_directly(dir.path()), is_possible && !is_refused);
+        for (last, direct_io) in (0..).zip([true, false, true, false]) {
+            let options = Options { direct_io, ..Options::default() };
+            let mut storage = RocksStorage::open(dir.path(), &identity, &options).unwrap();
+            assert_eq!(is_flushed_directly(dir.path()), is_possible && direct_io);
             assert_eq!(storage.recover(GroupId::FIRST).unwrap().last_index, LogIndex(last));
             storage.write(&[(GroupId::FIRST, crate::testing::append(last + 1, 100))]).unwrap();
         }

@@ -82,7 +82,7 @@ fn open_database(dir: &Path, options: &Options, catalog: &Arc<Catalog>) -> Resul
     }
     let families = families.into_iter().map(|(name, options)| ColumnFamilyDescriptor::new(name, options));
     let mut database = options.database()?;
-    database.set_use_direct_io_for_flush_and_compaction(direct::is_possible(dir));
+    database.set_use_direct_io_for_flush_and_compaction(options.direct_io && direct::is_possible(dir));
     DB::open_cf_descriptors(&database, dir, families).map_err(|error| open_error(dir, error))
 }
 

@@ -14,8 +14,7 @@ use crate::error::StorageError;
 /// - Every write is synced.
 /// - A write-ahead log with a damaged record in the middle is refused, while a torn record at its very end (an ordinary
 ///   power failure) is not.
-/// - There is no compression, since a log is written once and hardly ever read. For the same reason, sorted files are
-///   written with direct I/O where the file system allows that.
+/// - There is no compression, since a log is written once and hardly ever read.
 /// - Files of the write-ahead log are not recycled (RocksDB's `recycle_log_file_num`, a third faster for small writes):
 ///   that forces a recovery mode which silently drops everything behind a damaged record.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -46,6 +45,9 @@ pub struct Options {
     pub block_cache_bytes: usize,
     /// Bytes that the verification at open reads ahead. Default: 4 MiB.
     pub scan_readahead_bytes: usize,
+    /// Whether sorted files are written past the kernel's page cache, where the file system allows it. They are hardly ever
+    /// read. Default: true.
+    pub direct_io: bool,
     /// Whether a file of the write-ahead log may be shorter than the MANIFEST says, or missing. Only for a log that is
     /// known to be short.
     pub(crate) accepts_short_wal: bool,
@@ -64,6 +66,7 @@ impl Default for Options {
             level0_stop_files: 60,
             block_cache_bytes: 8 << 20,
             scan_readahead_bytes: 4 << 20,
+            direct_io: true,
             accepts_short_wal: false,
         }
     }
