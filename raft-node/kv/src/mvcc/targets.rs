@@ -18,7 +18,7 @@ struct Target {
 #[derive(Default)]
 pub(super) struct Targets {
     bytes: SmallVec<u8, 256>,
-    targets: SmallVec<Target, 4>,
+    all: SmallVec<Target, 4>,
     /// Where the targets of each write end.
     ends: SmallVec<usize, 4>,
 }
@@ -31,18 +31,18 @@ impl Targets {
             self.bytes.extend_from_slice_copy(part);
             start..self.bytes.len()
         });
-        self.targets.push(Target { key, record });
+        self.all.push(Target { key, record });
     }
 
     /// Further keys belong to the next write.
     pub(super) fn end_write(&mut self) {
-        self.ends.push(self.targets.len());
+        self.ends.push(self.all.len());
     }
 
     /// The keys and records of the write with this number.
     pub(super) fn of_write(&self, number: usize) -> impl Iterator<Item = (&[u8], &[u8])> {
         let start = number.checked_sub(1).map_or(0, |previous| self.ends[previous]);
-        let targets = self.targets[start..self.ends[number]].iter();
+        let targets = self.all[start..self.ends[number]].iter();
         targets.map(|Target { key, record }| (&self.bytes[key.clone()], &self.bytes[record.clone()]))
     }
 }
