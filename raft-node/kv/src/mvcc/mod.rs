@@ -30,6 +30,7 @@ pub(super) use layout::{Undo, by_key};
 use leases::{LEASE_KEY, load_lease, load_lease_sizes};
 pub(super) use leases::{decode_lease, encode_lease};
 use prompt::Answerer;
+pub(super) use prompt::Probe;
 use raft_core::LogId;
 use raft_node_api::Replies;
 use serde::Serialize;

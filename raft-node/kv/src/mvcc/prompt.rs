@@ -7,8 +7,9 @@ use super::leases::bounds_of_lease;
 use crate::backend::{Backend, Record};
 use crate::commands::{self, Command, FEW_OPERATIONS, Field, KeyRange, Op, Put, Query, Range, Txn};
 
-/// Most keys of a request. Each of its walks counts as [`KEYS_PER_WALK`] more.
-const MOST_KEYS: usize = 40;
+/// Most keys of a query, and of a batch of commands. Each walk counts as [`KEYS_PER_WALK`] more.
+const QUERY_KEYS: usize = 40;
+const BATCH_KEYS: usize = 80;
 const KEYS_PER_WALK: usize = 8;
 
 /// Where a query is answered.
@@ -20,8 +21,8 @@ pub(super) enum Answerer {
     Pool,
 }
 
-/// Looks at the keys of one request.
-struct Probe<'a> {
+/// Looks at the keys of one query, or of one batch of commands.
+pub(crate) struct Probe<'a> {
     mvcc: &'a Mvcc,
     backend: &'a Backend,
     keys_left: usize,
@@ -32,29 +33,17 @@ struct Probe<'a> {
 }
 
 impl Mvcc {
-    fn probe<'a>(&'a self, backend: &'a Backend, checks_leases: bool) -> Probe<'a> {
-        Probe { mvcc: self, backend, keys_left: MOST_KEYS, wants_many_values: false, checks_leases }
-    }
-
-    /// Whether an encoded command is prompt.
-    pub(crate) fn is_at_hand(&self, backend: &Backend, command: &[u8], checks_leases: bool) -> bool {
-        let mut probe = self.probe(backend, checks_leases);
-        match commands::decode_within(command, FEW_OPERATIONS) {
-            Ok(Command::Put(put)) => probe.put(&put),
-            Ok(Command::Txn(txn)) => probe.txn(&txn),
-            Ok(Command::Grant { .. }) => true,
-            Ok(Command::Renew { leases }) => !checks_leases && probe.take(leases.len()),
-            Ok(Command::Revoke { lease }) => !checks_leases && probe.keys_of_lease(lease),
-            _ => false,
-        }
+    /// For a batch of commands.
+    pub(crate) fn probe<'a>(&'a self, backend: &'a Backend, checks_leases: bool) -> Probe<'a> {
+        Probe { mvcc: self, backend, keys_left: BATCH_KEYS, wants_many_values: false, checks_leases }
     }
 
     /// For a query whose caller has been checked.
     pub(super) fn answerer(&self, backend: &Backend, query: &Query) -> Answerer {
-        let mut probe = self.probe(backend, false);
+        let mut probe = Probe { keys_left: QUERY_KEYS, ..self.probe(backend, false) };
         let is_prompt = match query {
             Query::Slice { range, .. } => range.keys.is_one() && probe.range(range, false),
-            Query::Txn(txn) | Query::ShortTxn(txn) | Query::Cost { txn, .. } => probe.txn(txn),
+            Query::Txn(txn) | Query::ShortTxn(txn) | Query::Cost { txn, .. } => probe.txn(txn, txn.may_write()),
             Query::Lease { with_keys, .. } => !with_keys,
             // Only the attempt tells.
             Query::View { .. } => true,
@@ -69,20 +58,31 @@ impl Mvcc {
 }
 
 impl Probe<'_> {
-    /// Counts so many keys. Returns `false` if the request has too many.
+    /// Whether the next command of the batch is prompt.
+    pub(crate) fn command(&mut self, encoded: &[u8]) -> bool {
+        match commands::decode_within(encoded, FEW_OPERATIONS) {
+            Ok(Command::Put(put)) => self.put(&put),
+            Ok(Command::Txn(txn)) => self.txn(&txn, true),
+            Ok(Command::Grant { .. }) => true,
+            Ok(Command::Renew { leases }) => !self.checks_leases && self.take(leases.len()),
+            Ok(Command::Revoke { lease }) => !self.checks_leases && self.keys_of_lease(lease),
+            _ => false,
+        }
+    }
+
+    /// Counts so many keys. Returns `false` if there are too many.
     fn take(&mut self, keys: usize) -> bool {
         self.keys_left.checked_sub(keys).map(|left| self.keys_left = left).is_some()
     }
 
     /// Both branches count, whichever is taken.
-    fn txn(&mut self, txn: &Txn) -> bool {
+    fn txn(&mut self, txn: &Txn, may_follow_write: bool) -> bool {
         if txn.has_many_operations() {
             return false;
         }
-        let may_write = txn.may_write();
         txn.compare.iter().all(|compare| self.keys(&compare.keys, compare.field == Field::Value))
             && txn.ops().all(|op| match op {
-                Op::Range(range) => self.range(range, may_write),
+                Op::Range(range) => self.range(range, may_follow_write),
                 Op::Put(put) => self.put(put),
                 Op::Delete { keys, with_previous } => self.keys(keys, *with_previous || self.mvcc.feeds_previous()),
                 Op::Txn(_) => false,
@@ -94,12 +94,12 @@ impl Probe<'_> {
         (put.lease == 0 || !self.checks_leases) && self.key(&put.key, with_value)
     }
 
-    /// A read is prompt only if it needs no history. After a write of its transaction, even the present revision does.
+    /// A read is prompt only if it needs no history. After a write of its transaction or batch, even the present revision does.
     fn range(&mut self, range: &Range, may_follow_write: bool) -> bool {
         let Probe { mvcc, backend, .. } = *self;
         if range.revision <= 0 || range.revision >= mvcc.state.revision && !may_follow_write {
             let is_at_hand = self.keys(&range.keys, range.needs_values());
-            let wants_all = range.needs_values() && range.most_items() > MOST_KEYS && !range.has_filter();
+            let wants_all = range.needs_values() && range.most_items() > QUERY_KEYS && !range.has_filter();
             self.wants_many_values = wants_all && self.keys_left == 0;
             return is_at_hand;
         }

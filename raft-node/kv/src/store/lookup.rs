@@ -6,6 +6,7 @@ use smallvec::SmallVec;
 use super::KvStore;
 use crate::buffer::AT_ONCE;
 use crate::commands::{is_marked, key_of_put};
+use crate::mvcc::Probe;
 use crate::{Command, Query, auth};
 
 /// The key that an encoded command concerns, in a session or not. A malformed one may have a key, too.
@@ -50,13 +51,13 @@ impl KvStore {
 
     /// Whether an encoded command can be carried out without a look at the disk, or at all sessions. Not for certain: a
     /// block may leave the cache before the command is applied.
-    pub(super) fn is_at_hand(&self, command: &[u8]) -> bool {
+    pub(super) fn is_at_hand(&self, command: &[u8], probe: &mut Probe<'_>) -> bool {
         if key_of_usual_put(command).is_some() && !self.mvcc.is_on() {
             return true;
         }
         let command = self.unwrap(command).1;
         match without_session(command) {
-            None if is_marked(command) => self.mvcc.is_at_hand(&self.backend, command, self.users.are_checked()),
+            None if is_marked(command) => probe.command(command),
             None if auth::is_marked(command) => false,
             Some(Command::Put { key, .. } | Command::Delete { key } | Command::Cas { key, .. })
                 if self.mvcc.is_on() =>

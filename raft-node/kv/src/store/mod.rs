@@ -42,7 +42,7 @@ use crate::{Answer, Command, MAX_SESSION_REPLIES, MAX_SESSIONS, MAX_VALUE_BYTES,
 
 /// Most entries of a batch that is applied on the node's loop while history is on. To find out whether they can be, each key
 /// is looked up once more.
-const PROMPT_WITH_HISTORY: usize = 4;
+const PROMPT_WITH_HISTORY: usize = 16;
 
 /// The key-value store as a [`StateMachine`].
 ///
@@ -401,9 +401,10 @@ impl StateMachine for KvStore {
         match work {
             Work::Apply(entries) => {
                 let mut commands = entries.iter().filter(|entry| entry.kind == EntryKind::Command);
+                let mut probe = self.mvcc.probe(&self.backend, self.users.are_checked());
                 (entries.len() <= PROMPT_WITH_HISTORY || !self.mvcc.is_on())
                     && !self.backend.may_delay(entries.len(), entries.byte_len())
-                    && commands.all(|entry| sharing(entries, &entry, || self.is_at_hand(entry.payload)))
+                    && commands.all(|entry| sharing(entries, &entry, || self.is_at_hand(entry.payload, &mut probe)))
             }
             Work::Query(_) => false,
         }

@@ -862,6 +862,17 @@ fn a_range_or_a_lease_with_many_keys_or_deleted_keys_or_on_the_disk_is_left_to_t
 }
 
 #[test]
+fn the_commands_of_a_batch_share_one_limit_on_their_keys() {
+    let node = Node::with_history();
+    for (puts, is_prompt) in [(1, true), (10, false)] {
+        let txn = all((0..puts).map(|number| Op::Put(Put::new(numbered(b'k', number), ""))).collect());
+        let commands = vec![encode(&Command::Txn(txn)); 10];
+        let entries = Segment::pack(node.store.applied().next(), Term(1), EntryKind::Command, &commands).unwrap();
+        assert_eq!(node.store.is_prompt(Work::Apply(&entries.into())), is_prompt);
+    }
+}
+
+#[test]
 fn a_long_range_goes_from_the_loop_to_the_pool_unless_much_of_it_has_to_be_copied() {
     let mut node = Node::with_history();
     node.upgrade();
