@@ -125,6 +125,8 @@ struct QuicSocket {
     readable: Readiness,
     /// A send has found no room, and nobody has waited for room since.
     is_full: AtomicBool,
+    /// Held by the connection that waits for room. That takes a file descriptor, and there may be thousands of connections.
+    waiter: tokio::sync::Mutex<()>,
     state: UdpSocketState,
     /// Most datagrams in one send call. The value in `state` falls to 1 for good after a send to or from an invalid
     /// address, and a stranger can cause one.
@@ -142,11 +144,16 @@ impl QuicSocket {
         let segments = AtomicUsize::new(state.max_gso_segments());
         let socket = Arc::new(socket);
         let readable = Readiness::new(socket.clone(), Interest::READABLE)?;
-        Ok(Arc::new(QuicSocket { socket, readable, is_full: false.into(), state, segments, payload, source }))
+        let waiter = tokio::sync::Mutex::default();
+        Ok(Arc::new(QuicSocket { socket, readable, is_full: false.into(), waiter, state, segments, payload, source }))
     }
 
     /// Waits until the socket probably takes more.
     async fn room(&self) {
+        let _waiter = self.waiter.lock().await;
+        if !self.is_full.load(Ordering::Relaxed) {
+            return;
+        }
         let writable =
             async { Readiness::new(Arc::new(self.socket.try_clone()?), Interest::WRITABLE)?.writable().await };
         if writable.await.is_err() {
@@ -353,6 +360,25 @@ mod tests {
         assert!(!has_room());
         testkit::soon("there is room", poll_fn(|cx| poller.as_mut().poll_writable(cx))).await.unwrap();
         assert!(!socket.is_full.load(Ordering::Relaxed));
+    }
+
+    #[cfg(target_os = "linux")]
+    #[tokio::test]
+    async fn all_who_wait_for_room_share_one_file_descriptor() {
+        use std::os::fd::AsRawFd as _;
+
+        let socket = QuicSocket::new(UdpSocket::bind("127.0.0.1:0").unwrap(), 1200, None).unwrap();
+        socket.is_full.store(true, Ordering::Relaxed);
+        let mut pollers = [(); 10].map(|()| socket.clone().create_io_poller());
+        for poller in &mut pollers {
+            assert!(poller.as_mut().poll_writable(&mut Context::from_waker(std::task::Waker::noop())).is_pending());
+        }
+        let inode = std::fs::read_link(format!("/proc/self/fd/{}", socket.socket.as_raw_fd())).unwrap();
+        let open = std::fs::read_dir("/proc/self/fd").unwrap().filter_map(|fd| fd.unwrap().path().read_link().ok());
+        assert_eq!(open.filter(|file| *file == inode).count(), 2);
+        for poller in &mut pollers {
+            testkit::soon("there is room", poll_fn(|cx| poller.as_mut().poll_writable(cx))).await.unwrap();
+        }
     }
 
     /// On loopback a packet has left when the send returns, so the runtime would see its event before the timer's.
