@@ -10,8 +10,8 @@ use raft_core::LogIndex;
 /// keeps less.
 ///
 /// A state machine without a disk writes its whole state for each compaction. So for it, a limit `entries` or `bytes` that has
-/// its default value counts only once the log has grown by the size of the last snapshot, or by 5 000 000 entries. A limit with
-/// any other value holds exactly.
+/// its default value counts only once the log has grown by half the size of the last snapshot, or by 5 000 000 entries. A limit
+/// with any other value holds exactly.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SnapshotPolicy {
     /// Entries that are applied from one compaction to the next. 0: entries are not counted. Default: 500 000.
@@ -65,7 +65,7 @@ const LAG_STEPS: u64 = 256;
 /// a link of 200 Mbit/s a GiB takes about as long either way (`cargo xtask bench catchup`).
 const LAG_TO_SNAPSHOT: u64 = 2;
 /// A follower that lacks more entries than this gets a snapshot, too: the journal needs 24 bytes of memory for each
-/// entry that was written by itself. For the same reason, no compaction waits longer for the log to outgrow the state.
+/// entry that was written by itself. For the same reason, no compaction waits longer for the log to grow.
 const MAX_LAG_ENTRIES: u64 = 5_000_000;
 
 /// Remembers how many bytes had been applied at some log indices.
@@ -187,8 +187,8 @@ impl Ledger {
         let (index, bytes) = self.last_time;
         let entries = self.applied.0.saturating_sub(index.0) + self.ahead.0;
         let bytes = self.applied_bytes - bytes + self.ahead.1;
-        // So snapshots write no more than the log does, and a restart replays no more than it restores.
-        let is_worthwhile = bytes >= written || entries >= MAX_LAG_ENTRIES;
+        // The log reaches back over two such periods. Beyond the size of the state, it would count against the node's budget.
+        let is_worthwhile = bytes >= written / 2 || entries >= MAX_LAG_ENTRIES;
         let over =
             |limit: u64, default: u64, grown: u64| limit > 0 && grown >= limit && (is_worthwhile || limit != default);
         let default = SnapshotPolicy::default();
@@ -345,12 +345,12 @@ mod tests {
     }
 
     #[test]
-    fn only_default_limits_wait_until_the_log_has_grown_by_the_size_of_the_state() {
+    fn only_default_limits_wait_until_the_log_has_grown_by_half_the_size_of_the_state() {
         const STATE: u64 = 1 << 30;
         let SnapshotPolicy { entries, bytes, .. } = SnapshotPolicy::default();
         let cases = [
-            ((entries, bytes), (entries, STATE - 1), false),
-            ((entries, bytes), (1, STATE), true),
+            ((entries, bytes), (entries, STATE / 2 - 1), false),
+            ((entries, bytes), (1, STATE / 2), true),
             ((entries, bytes), (MAX_LAG_ENTRIES, 1), true),
             ((100, bytes), (100, 1), true),
             ((100, bytes), (99, bytes), false),

@@ -89,14 +89,14 @@ fn the_log_is_kept_for_a_machine_without_snapshots() {
 }
 
 #[test]
-fn the_next_snapshot_waits_until_the_log_is_as_large_as_the_one_that_was_restored() {
+fn the_next_snapshot_waits_until_the_log_is_half_as_large_as_the_one_that_was_restored() {
     let dir = tempfile::tempdir().unwrap();
     let directory = Arc::new(Directory::open(dir.path(), GroupId(1), Arc::default()).unwrap());
     let mut manager = manager_with(SnapshotPolicy::default(), &directory);
     manager.machine_is_durable = false;
     arrive(&directory, 50, None);
     manager.restored(LogIndex(50));
-    manager.applied(LogIndex(1_000_000), directory.newest().unwrap().size - 1);
+    manager.applied(LogIndex(1_000_000), directory.newest().unwrap().size / 2 - 1);
     assert_eq!(manager.task(), None);
     manager.applied(LogIndex(1_000_001), 1);
     assert_eq!(manager.task(), Some(Task::Cut));
