@@ -43,6 +43,15 @@ impl Backlog {
     /// For a part of a write, that is the write before it. The core takes the repeated report as a sign that the disk works.
     pub(super) fn take(&mut self, batch: &mut Vec<(GroupId, Write)>, complete: &mut Vec<(Life, WriteSeq)>) {
         let is_limited = self.bytes > SHARE_BYTES && self.contention.is_contended(Instant::now());
+        self.fill(is_limited, batch, complete);
+    }
+
+    /// Like [`take`](Self::take), but without shares, which only cost syncs while no further write is pushed.
+    pub(super) fn drain(&mut self, batch: &mut Vec<(GroupId, Write)>, complete: &mut Vec<(Life, WriteSeq)>) {
+        self.fill(false, batch, complete);
+    }
+
+    fn fill(&mut self, is_limited: bool, batch: &mut Vec<(GroupId, Write)>, complete: &mut Vec<(Life, WriteSeq)>) {
         let mut used = HashMap::<GroupId, usize>::default();
         let mut passed_over = Vec::new();
         let mut bytes = 0;

@@ -140,7 +140,12 @@ fn run<S: Storage>(storage: &Mutex<S>, queue: &Receiver<Order>, inbox: &Inbox, w
             // Group commit: whatever has come in since the last sync, for any group, shares the next one.
             question = take_in(first.into_iter().chain(queue.try_iter()), &mut backlog);
         }
-        backlog.take(&mut batch, &mut last);
+        if question.is_none() {
+            backlog.take(&mut batch, &mut last);
+        } else {
+            // All later writes wait behind the question.
+            backlog.drain(&mut batch, &mut last);
+        }
         let storage = &mut *storage.lock();
         if !batch.is_empty() {
             if let Err(error) = watch.write(storage, &batch) {
@@ -395,23 +400,21 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn a_busy_group_takes_several_syncs_and_a_question_waits_for_all_of_them() {
+    fn a_busy_group_has_a_share_of_each_sync_until_a_question_waits_for_the_rest() {
         let mut bench = bench();
         let (life, mut large) = write_of(GroupId(9), 1);
         let payloads = vec![vec![0; 1 << 20]; 3];
         large.entries = Segment::pack(LogIndex(1), Term(1), EntryKind::Command, &payloads).expect("entries").into();
         bench.writer.send(Order::Write(Writes::from_iter([(life, large), write_of(GroupId(5), 1)]))).expect("runs");
+        assert_eq!(bench.asked.recv(), Ok(2));
         let (found, answer) = channel();
         bench.writer.send(Order::Open(Open { group: GroupId(9), begin: Begin::Join, found })).expect("runs");
-        assert_eq!(bench.asked.recv(), Ok(2));
         bench.answer.send(true).expect("it waits");
         assert_eq!(persisted(bench.inbox.blocking_recv().as_ref()), [(5, 1), (9, 0)]);
-        for durable in [0, 1] {
-            assert_eq!(bench.asked.recv(), Ok(1));
-            assert!(answer.try_recv().is_err(), "the last entry is not durable");
-            bench.answer.send(true).expect("it waits");
-            assert_eq!(persisted(bench.inbox.blocking_recv().as_ref()), [(9, durable)]);
-        }
+        assert_eq!(bench.asked.recv(), Ok(1));
+        assert!(answer.try_recv().is_err(), "the last entries are not durable");
+        bench.answer.send(true).expect("it waits");
+        assert_eq!(persisted(bench.inbox.blocking_recv().as_ref()), [(9, 1)]);
         assert_eq!(answer.recv().expect("an answer").expect("a log").log.last_index, LogIndex(3));
     }
 
