@@ -30,8 +30,10 @@ pub(crate) const MAX_RESPONSE_BYTES: usize = 64 << 20;
 const SILENT_TURNS: u32 = 5;
 
 /// Bytes of requests that may wait to be sent, about. Further requests wait before they are encoded: then those that
-/// are given up meanwhile need not be sent. The requests of a group without a backlog do not wait.
+/// are given up meanwhile need not be sent.
 const MAX_UNSENT_BYTES: usize = 16 << 20;
+/// Further bytes for groups without a backlog, so that they do not wait for a busy one.
+const RESERVE_BYTES: usize = 16 << 20;
 
 /// Length of a request, in bytes, from which sending it may take longer than a node may be silent.
 const LONG: usize = 16 << 10;
@@ -136,7 +138,7 @@ impl Traffic {
 
     /// Whether a request for `group` may be queued: see [`MAX_UNSENT_BYTES`].
     fn has_room(&self, group: GroupId) -> bool {
-        self.unsent < MAX_UNSENT_BYTES || !self.out.has_backlog(group)
+        self.unsent < MAX_UNSENT_BYTES || self.unsent < MAX_UNSENT_BYTES + RESERVE_BYTES && !self.out.has_backlog(group)
     }
 
     /// Whether the node has nothing to say, so that its silence does not count. Requests that were given up count, too:
@@ -336,12 +338,12 @@ impl Link {
         }
     }
 
-    /// Takes the next requests to send, and wakes those that wait for room if there is some now.
+    /// Takes the next requests to send, and wakes those that wait for room: their groups may have no backlog any more.
     fn take(&self) -> Option<Bytes> {
         let mut state = self.lock();
         let was_full = state.unsent >= MAX_UNSENT_BYTES;
         let frames = state.take();
-        if was_full && state.unsent < MAX_UNSENT_BYTES {
+        if was_full {
             self.room.notify_waiters();
         }
         frames

@@ -1,6 +1,7 @@
 //! Tests of the order and the time limits of requests on a link to a node that answers nothing.
 
 use std::assert_matches;
+use std::task::{Context, Waker};
 
 use raft_core::NodeId;
 use testkit::{Site, TIMEOUT, eventually, soon};
@@ -93,4 +94,26 @@ async fn a_small_request_passes_the_backlog_of_another_group_and_only_what_has_l
     for mut call in backlog {
         assert_matches!(call.outcome(Span::from_now(DAY)).await, Some(Err(Failure::NotSent(..))));
     }
+}
+
+#[tokio::test]
+async fn many_groups_fill_a_link_and_each_has_room_again_when_its_backlog_has_left() {
+    const BYTES: usize = 1 << 20;
+    let (link, _ends) = link(DAY).await;
+    let command = Bytes::from(vec![0; BYTES]);
+    let mut calls = Vec::new();
+    for group in (2..100).map(GroupId).take_while(|group| link.is_ready(*group)) {
+        calls.push(link.call(&Request::Write { group, command: command.clone() }).unwrap());
+    }
+    assert_eq!(calls.len(), (MAX_UNSENT_BYTES + RESERVE_BYTES) / BYTES);
+    link.lock().discard_unsent();
+
+    let (quiet, busy) = (GroupId(1), GroupId(2));
+    let _short = link.call(&Request::Write { group: quiet, command }).unwrap();
+    let _long = link.call(&Request::Write { group: busy, command: vec![0; MAX_UNSENT_BYTES].into() }).unwrap();
+    let mut room = pin!(link.room(quiet));
+    let mut has_room = || room.as_mut().poll(&mut Context::from_waker(Waker::noop())).is_ready();
+    assert!(!has_room());
+    assert!(link.take().is_some());
+    assert!(has_room() && !link.is_ready(busy));
 }
