@@ -170,8 +170,13 @@ impl<A: Replicated> Follower<A> {
 }
 
 async fn take_over_maps<A: Replicated>(host: Arc<Host<A>>) {
-    let mut applied = host.home.events();
-    while host.refresh().await.is_ok() && applied.changed().await.is_ok() {}
+    loop {
+        // A receiver that is kept would get the changes late, and only while the program's blocking pool has a free thread.
+        let applied = host.home.events().borrow().applied;
+        if host.refresh().await.is_err() || host.home.wait_applied(applied.next()).await.is_err() {
+            return;
+        }
+    }
 }
 
 /// Asks the home group until it has [confirmed](Known::is_confirmed) this node's map.
