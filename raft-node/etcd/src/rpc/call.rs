@@ -148,7 +148,7 @@ impl Call {
             drop(charge.take());
             let length = reader.buffered();
             awaiting.activity().count_bytes(length - std::mem::replace(&mut before, length));
-            match reader.check_length(length).and_then(|()| Ok(self.client.charge(length)?)) {
+            match reader.check_length(length).and_then(|()| Ok(self.client.charge(reader.reserved())?)) {
                 Ok(new) => charge = new,
                 Err(refusal) => {
                     drop(reader);

@@ -118,6 +118,11 @@ impl RequestReader {
         self.bytes.len()
     }
 
+    /// The buffered bytes, and those that are reserved for the announced rest of the request.
+    pub(crate) fn reserved(&self) -> usize {
+        self.announced_length(&[]).unwrap_or(0).clamp(self.bytes.len(), self.bytes.capacity())
+    }
+
     /// Fails if a request cannot take so many bytes on the wire.
     pub(crate) fn check_length(&self, length: usize) -> Result<(), Status> {
         let most = match (self.format, self.compression) {
@@ -368,6 +373,7 @@ mod tests {
                 copied += length;
             }
             assert!(reader.bytes.capacity() <= GROWTH * reader.buffered());
+            assert_eq!(reader.reserved(), reader.bytes.capacity().min(sent.len()));
         }
         assert!(copied < sent.len() / 4, "{copied} bytes");
         assert_eq!(reader.only().unwrap().decode::<PutRequest>().unwrap().bytes, put.encoded_len());
