@@ -13,7 +13,7 @@ use crate::buffer::{Changed, newest};
 use crate::db::layout::DATA;
 
 /// Longest value that is copied in microseconds, in bytes.
-const SHORT_VALUE: usize = 16 << 10;
+pub(crate) const SHORT_VALUE: usize = 16 << 10;
 /// Most deleted keys that a walk passes in the buffers, and in a row in the database.
 const MOST_DELETED: usize = 64;
 /// Most keys of an excerpt that is copied in microseconds, and their most bytes.

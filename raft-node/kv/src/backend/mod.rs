@@ -3,7 +3,7 @@
 //!
 //! It stores the user's keys, the keys under a [`Tag`] and the bytes of sessions. It decodes no command.
 
-mod at_hand;
+pub(crate) mod at_hand;
 mod fetch;
 mod flush;
 mod gaps;

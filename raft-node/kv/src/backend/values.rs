@@ -75,8 +75,12 @@ impl Backend {
         self.find_value(record, Reach::Disk, |_, _| {})?.ok_or_else(|| self.damaged(MISSING))
     }
 
-    /// The same for a client that reads the key, and may do so again: the value is remembered. `None` if it is
-    /// beyond `reach`.
+    /// The same for a comparison, which the client may repeat: the value is cached.
+    pub(crate) fn compared_value(&self, record: Record<'_>) -> Result<Bytes, KvError> {
+        self.read_value(record, Reach::Disk)?.ok_or_else(|| self.damaged(MISSING))
+    }
+
+    /// The same for a client that reads the key, and may do so again. `None` if the value is beyond `reach`.
     pub(super) fn read_value(&self, record: Record<'_>, reach: Reach) -> Result<Option<Bytes>, KvError> {
         self.find_value(record, reach, |id, stored| drop(cache_if_short(&self.value_cache, id, stored)))
     }
@@ -95,7 +99,12 @@ impl Backend {
             let value = Record::decode(stored).map(Record::inline_value);
             value.filter(|value| value.len() == record.value_len()).map(Bytes::copy_from_slice)
         };
-        let found = match self.value_cache.get(id) {
+        let mut cached = self.value_cache.get(id);
+        if cached.is_none() && matches!(reach, Reach::Disk) {
+            // The cache may only have been locked. The loop counts on a value that it has seen there.
+            self.value_cache.get_all(&[id], |_, stored| cached = Some(stored));
+        }
+        let found = match cached {
             Some(stored) => Some(copy(&stored)),
             None => self.find_tagged(Tag::Value, &id.encode(), reach, |stored| {
                 stored.inspect(|stored| uncached(id, stored)).and_then(copy)

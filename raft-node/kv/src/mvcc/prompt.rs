@@ -4,6 +4,7 @@
 
 use super::Mvcc;
 use super::leases::bounds_of_lease;
+use crate::backend::at_hand::SHORT_VALUE;
 use crate::backend::{Backend, Record};
 use crate::commands::{self, Command, FEW_OPERATIONS, Field, KeyRange, Op, Put, Query, Range, Txn};
 
@@ -28,6 +29,8 @@ pub(crate) struct Probe<'a> {
     keys_left: usize,
     /// Whether a read has been found to want the values of too many keys.
     wants_many_values: bool,
+    /// Whether a long value has been put. The store does not have it yet, and any later read of a value may copy it.
+    has_long_put: bool,
     /// Whether the rights of callers are checked. That walks the keys of each lease that is named.
     checks_leases: bool,
 }
@@ -35,7 +38,14 @@ pub(crate) struct Probe<'a> {
 impl Mvcc {
     /// For a batch of commands.
     pub(crate) fn probe<'a>(&'a self, backend: &'a Backend, checks_leases: bool) -> Probe<'a> {
-        Probe { mvcc: self, backend, keys_left: BATCH_KEYS, wants_many_values: false, checks_leases }
+        Probe {
+            mvcc: self,
+            backend,
+            keys_left: BATCH_KEYS,
+            wants_many_values: false,
+            has_long_put: false,
+            checks_leases,
+        }
     }
 
     /// For a query whose caller has been checked.
@@ -91,7 +101,9 @@ impl Probe<'_> {
 
     fn put(&mut self, put: &Put) -> bool {
         let with_value = put.with_previous || put.keeps_value || self.mvcc.feeds_previous();
-        (put.lease == 0 || !self.checks_leases) && self.key(&put.key, with_value)
+        let is_prompt = (put.lease == 0 || !self.checks_leases) && self.key(&put.key, with_value);
+        self.has_long_put |= put.value.len() > SHORT_VALUE;
+        is_prompt
     }
 
     /// A read is prompt only if it needs no history. After a write of its transaction or batch, even the present revision does.
@@ -114,7 +126,7 @@ impl Probe<'_> {
     }
 
     fn key(&mut self, key: &[u8], with_value: bool) -> bool {
-        self.take(1) && self.backend.is_short_and_cached(key, with_value)
+        !(with_value && self.has_long_put) && self.take(1) && self.backend.is_short_and_cached(key, with_value)
     }
 
     fn keys(&mut self, keys: &KeyRange, with_values: bool) -> bool {
@@ -125,7 +137,7 @@ impl Probe<'_> {
             return true;
         }
         let backend = self.backend;
-        let mut are_records_at_hand = true;
+        let mut are_records_at_hand = !(with_values && self.has_long_put);
         // It goes on behind a value that is not at hand, to find out whether there are many.
         let are_keys_at_hand = self.take(KEYS_PER_WALK)
             && backend.are_keys_at_hand((&keys.start, keys.bound()), |record| {

@@ -77,7 +77,7 @@ impl Reply {
 fn holds(backend: &Backend, compare: &Compare, key: &[u8], record: Record<'_>) -> Result<bool, KvError> {
     let order = match compare.field {
         Field::Key => key.cmp(&compare.bytes),
-        Field::Value => backend.value(record)?.cmp(&compare.bytes),
+        Field::Value => backend.compared_value(record)?.cmp(&compare.bytes),
         Field::Version => record.version.cmp(&compare.number),
         Field::CreateRevision => record.create_revision.cmp(&compare.number),
         Field::ModRevision => record.mod_revision.cmp(&compare.number),

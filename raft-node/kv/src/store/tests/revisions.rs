@@ -862,6 +862,39 @@ fn a_range_or_a_lease_with_many_keys_or_deleted_keys_or_on_the_disk_is_left_to_t
 }
 
 #[test]
+fn a_value_that_was_compared_is_at_hand_for_the_next_comparison() {
+    let mut node = Node::with_history();
+    node.upgrade();
+    let guard = Bytes::from(vec![7; 5000]);
+    node.write::<TxnReply>(&Command::Txn(Txn::of(Op::Put(Put::new("guard", guard.clone()))))).unwrap();
+    node.store.flush().unwrap();
+    let mut node = node.crash();
+    let compare = Compare {
+        keys: KeyRange::one("guard"),
+        field: Field::Value,
+        relation: Relation::Equal,
+        number: 0,
+        bytes: guard,
+    };
+    let guarded = Command::Txn(Txn { compare: vec![compare], ..Txn::of(Op::Put(Put::new("other", ""))) });
+    assert!(!node.is_prompt(&guarded));
+    node.write::<TxnReply>(&guarded).unwrap();
+    assert!(node.is_prompt(&guarded));
+}
+
+#[test]
+fn a_read_behind_a_long_put_is_left_to_the_applier() {
+    let mut node = Node::with_history();
+    node.upgrade();
+    for (length, is_prompt) in [(100, true), (100_000, false)] {
+        for keys in [KeyRange::one("key"), KeyRange::ALL] {
+            let txn = all(vec![Op::Put(Put::new("key", vec![0; length])), Op::Range(Range::of(keys))]);
+            assert_eq!(node.is_prompt(&Command::Txn(txn)), is_prompt, "{length}");
+        }
+    }
+}
+
+#[test]
 fn the_commands_of_a_batch_share_one_limit_on_their_keys() {
     let node = Node::with_history();
     for (puts, is_prompt) in [(1, true), (10, false)] {
