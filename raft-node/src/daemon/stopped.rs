@@ -61,6 +61,8 @@ pub(crate) fn settings(config: &NodeConfig) -> NodeSettings {
     settings.peers.clone_from(&config.peers);
     // The engine on the disk counts: `serve --engine` may have chosen another one than the file.
     settings.storage.engine = Engine::found_in(config.data_dir.join(layout::LOG)).or(config.engine);
+    settings.storage.journal.direct_io = config.direct_io;
+    settings.storage.rocksdb.direct_io = config.direct_io;
     // The server asks the other nodes itself, before it makes or changes any file.
     settings.is_forced = true;
     settings.change_home(|home| home.tune(move |config| *config = raft));

@@ -33,7 +33,8 @@ pub struct Options {
     /// Largest size of a sorted file that a compaction makes, in bytes. Default: 64 MiB.
     pub file_bytes: u64,
     /// Background flushes and compactions hand this many bytes to the disk at a time, each piece when the one before is
-    /// written. So a sync does not have to wait behind much. Zero: each file at once. Default: 256 KiB.
+    /// written. So a sync does not have to wait behind much. With direct I/O a piece has from 64 KiB to 1 MiB. Without it, zero
+    /// means each file at once. Default: 256 KiB.
     pub bytes_per_sync: u64,
     /// Threads in the background, half of them for flushes and the rest for compactions. All databases of a process share
     /// them: with fewer than 4, the log waits while a single state machine's database flushes or compacts.
