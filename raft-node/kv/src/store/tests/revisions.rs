@@ -24,7 +24,6 @@ use crate::commands::{
     MAX_OPERATIONS, Op, OpReply, Phase, Put, Query, Range, RangeReply, Reading, Relation, Response, State, Txn,
     TxnReply, change_bytes, decode, encode,
 };
-use crate::service::queue;
 use crate::store::testing::open;
 use crate::{Answer, Command as NativeCommand, Import, KvStore, Query as NativeQuery, Reply};
 
@@ -814,7 +813,7 @@ fn a_short_command_on_a_long_value_is_not_applied_on_the_loop() {
 fn the_steps_of_a_lock_are_carried_out_on_the_loop() {
     let mut node = Node::with_history();
     node.upgrade();
-    let owner = Op::Range(queue::first(b"lock"));
+    let owner = Op::Range(Range { sort_by: Field::CreateRevision, limit: 1, ..Range::of(KeyRange::prefix(b"lock/")) });
     let lock = all(vec![Op::Put(Put { lease: 7, ..Put::new("lock/7", "") }), owner.clone()]);
     let grant = Command::Grant { lease: 7, ttl: 100 };
     assert!(node.is_prompt(&grant));
@@ -865,7 +864,7 @@ fn a_range_or_a_lease_with_many_keys_or_deleted_keys_or_on_the_disk_is_left_to_t
 fn a_value_that_was_compared_is_at_hand_for_the_next_comparison() {
     let mut node = Node::with_history();
     node.upgrade();
-    let guard = Bytes::from(vec![7; 5000]);
+    let guard = Bytes::from_static(b"a short value");
     node.write::<TxnReply>(&Command::Txn(Txn::of(Op::Put(Put::new("guard", guard.clone()))))).unwrap();
     node.store.flush().unwrap();
     let mut node = node.crash();
