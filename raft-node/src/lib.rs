@@ -80,9 +80,10 @@ pub mod sessions;
 pub use raft_core::{LogIndex, NodeId, Role};
 pub use raft_net::{CongestionControl, TlsIdentity, pki};
 pub use raft_node_replica::{
-    Admin, App, AppError, BackgroundChecksum, BackgroundReads, Call, Change, Changes, ConcurrentReads, DiskApp,
-    EventError, Leadership, OnDisk, Queries, Record, Remote, RemoteChanges, RemoteOptions, Replica, ReplicaBuilder,
-    ReplicaError, Replicated, SnapshotWriter, VerifyError, View, checksum, snapshot_checksum, testing,
+    Admin, Answering, App, AppError, BackgroundChecksum, BackgroundReads, Call, Change, Changes, ConcurrentReads,
+    DiskApp, EventError, Leadership, OnDisk, Queries, Record, Remote, RemoteChanges, RemoteOptions, Replica,
+    ReplicaBuilder, ReplicaError, Replicated, SnapshotWriter, TryQueries, VerifyError, View, checksum,
+    snapshot_checksum, testing,
 };
 pub use raft_node_shards::{NodePlacement, Placement, Shard, ShardId, ShardPlacement, Shards, ShardsBuilder, Trouble};
 // So that this crate is the only one to depend on.

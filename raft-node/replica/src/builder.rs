@@ -11,7 +11,7 @@ use crate::application::disk::{AppError, DiskApp, OnDisk};
 use crate::application::replicated::Replicated;
 use crate::handle::Replica;
 use crate::machine::opener::{Opener, blocking};
-use crate::port::rights::{Call, Queries};
+use crate::port::rights::{Call, TryQueries};
 use crate::settings::{ReplicaSettings, replica_setters};
 use crate::start::HomeGroup;
 
@@ -79,15 +79,15 @@ impl<A: Replicated> ReplicaBuilder<A> {
     /// setting, only the client `admin` may administer. Every client can ask for the node's status. Give all
     /// nodes the same rules, since a client chooses its node.
     ///
-    /// The closure and the [`Queries`] run on the Tokio runtime that starts the node, and must be short. A command is
+    /// The closure and the [`Queries`](crate::Queries) run on the Tokio runtime that starts the node, and must be short. A command is
     /// decided again each time that it is sent. After a panic the call is refused, and the node goes on. For a
     /// [quick](crate::App::is_quick) command, the closure may run on the node's event loop, and must not block.
     pub fn serve_clients(
         mut self,
-        allows: impl Fn(&str, Call<'_, A::Command, <A::State as Queries>::Query>) -> bool + Send + Sync + 'static,
+        allows: impl Fn(&str, Call<'_, A::Command, <A::State as TryQueries>::Query>) -> bool + Send + Sync + 'static,
     ) -> Self
     where
-        A::State: Queries,
+        A::State: TryQueries,
     {
         self.replica.serve_clients(move |name, _, call| allows(name, call));
         self

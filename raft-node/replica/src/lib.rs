@@ -54,7 +54,7 @@ pub use handle::changes::Changes;
 pub use handle::checksum_request;
 pub use handle::leadership::Leadership;
 pub use peers::verify::VerifyError;
-pub use port::rights::{Admin, Call, Queries};
+pub use port::rights::{Admin, Answering, Call, Queries, TryQueries};
 pub use raft_core::{LogIndex, NodeId, Role};
 pub use raft_net::{CongestionControl, TlsIdentity, pki};
 pub use raft_node_remote::{Change, EventError, Remote, RemoteChanges, RemoteOptions};

@@ -9,7 +9,7 @@ use raft_node_runtime::cluster::route::Router;
 
 use crate::application::replicated::{Application, Replicated, State};
 use crate::port::clients::Clients;
-use crate::port::rights::{Call, Queries, Rights};
+use crate::port::rights::{Call, Rights, TryQueries};
 use crate::port::service::ReplicaService;
 use crate::state::checksums::Mode;
 use crate::state::shared::Shared;
@@ -53,9 +53,12 @@ impl<A: Replicated> ReplicaSettings<A> {
     /// home group of a node with many groups asks it about administrative calls.
     pub fn serve_clients(
         &mut self,
-        allows: impl Fn(&str, GroupId, Call<'_, A::Command, <A::State as Queries>::Query>) -> bool + Send + Sync + 'static,
+        allows: impl Fn(&str, GroupId, Call<'_, A::Command, <A::State as TryQueries>::Query>) -> bool
+        + Send
+        + Sync
+        + 'static,
     ) where
-        A::State: Queries,
+        A::State: TryQueries,
     {
         self.rights = Rights::new(allows);
     }
@@ -63,7 +66,7 @@ impl<A: Replicated> ReplicaSettings<A> {
     /// Has the replicas answer the queries of their own program and of other nodes. That admits no client.
     pub fn answer_queries(&mut self)
     where
-        A::State: Queries,
+        A::State: TryQueries,
     {
         self.rights.answer_members();
     }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use raft_node_api::{MemberInfo, ShardId};
 use raft_node_replica::groups::{Groups, Opener, ReplicaSettings, StartFailure};
-use raft_node_replica::{App, AppError, Call, DiskApp, OnDisk, Queries, Replicated};
+use raft_node_replica::{App, AppError, Call, DiskApp, OnDisk, Replicated, TryQueries};
 #[cfg(doc)]
 use raft_node_replica::{Replica, ReplicaBuilder};
 use raft_node_runtime::{GroupError, NodeSettings, StartError, Survivor};
@@ -71,7 +71,7 @@ impl<A: Replicated> ShardsBuilder<A> {
     /// Answers [`Shard::query`](crate::Shard::query), for this node's program and for the other nodes. It admits no client.
     pub fn answer_queries(mut self) -> Self
     where
-        A::State: Queries,
+        A::State: TryQueries,
     {
         self.replica.answer_queries();
         self
@@ -85,13 +85,13 @@ impl<A: Replicated> ShardsBuilder<A> {
     /// are, and which troubles the node sees.
     pub fn serve_clients(
         mut self,
-        allows: impl Fn(&str, Option<ShardId>, Call<'_, A::Command, <A::State as Queries>::Query>) -> bool
+        allows: impl Fn(&str, Option<ShardId>, Call<'_, A::Command, <A::State as TryQueries>::Query>) -> bool
         + Send
         + Sync
         + 'static,
     ) -> Self
     where
-        A::State: Queries,
+        A::State: TryQueries,
     {
         self.replica
             .serve_clients(move |name, group, call| allows(name, ShardId::of(group).map(|(shard, _)| shard), call));

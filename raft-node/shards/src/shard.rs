@@ -10,7 +10,7 @@ use raft_core::LogIndex;
 use raft_node_api::ShardId;
 use raft_node_remote::wire;
 use raft_node_replica::groups::RemoteGroup;
-use raft_node_replica::{Queries, RemoteChanges, Replica, ReplicaError, Replicated, VerifyError};
+use raft_node_replica::{RemoteChanges, Replica, ReplicaError, Replicated, TryQueries, VerifyError};
 use raft_node_runtime::Raft;
 
 use crate::host::Host;
@@ -71,10 +71,10 @@ impl<A: Replicated> Shard<A> {
     /// As for [`Remote::query`](raft_node_replica::Remote::query).
     pub async fn query(
         &self,
-        query: <A::State as Queries>::Query,
-    ) -> Result<<A::State as Queries>::Answer, ReplicaError>
+        query: <A::State as TryQueries>::Query,
+    ) -> Result<<A::State as TryQueries>::Answer, ReplicaError>
     where
-        A::State: Queries,
+        A::State: TryQueries,
     {
         Ok(self.query_with_index(query).await?.1)
     }
@@ -86,10 +86,10 @@ impl<A: Replicated> Shard<A> {
     /// As for `query`.
     pub async fn query_with_index(
         &self,
-        query: <A::State as Queries>::Query,
-    ) -> Result<(LogIndex, <A::State as Queries>::Answer), ReplicaError>
+        query: <A::State as TryQueries>::Query,
+    ) -> Result<(LogIndex, <A::State as TryQueries>::Answer), ReplicaError>
     where
-        A::State: Queries,
+        A::State: TryQueries,
     {
         if let Some(copy) = self.usable_copy() {
             let encoded = wire::encode_query(&query)?;

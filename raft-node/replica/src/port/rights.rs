@@ -1,17 +1,19 @@
 //! What an application gives in order to serve clients that are no members: its queries, and the closure with the rights.
 
+use std::fmt::Display;
 use std::marker::PhantomData;
 use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
 use raft_core::{GroupId, LogIndex};
-use raft_net::ClientConnection;
+use raft_net::{ClientConnection, harmless};
 use raft_node_api::protocol::DEFAULT_ADMINISTRATOR;
 use raft_node_remote::wire;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::task::JoinHandle;
 
+use crate::application::disk::AppError;
 use crate::application::replicated::{Application, State};
 use crate::error::{ReplicaError, caught};
 use crate::state::reads;
@@ -25,7 +27,7 @@ use crate::state::shared::Shared;
 pub trait Queries {
     /// What a client asks; usually an enum.
     type Query: Serialize + DeserializeOwned + Send;
-    /// What the client gets. Make it a `Result` if queries can fail.
+    /// What the client gets. If queries can fail, make it a `Result`, or implement [`TryQueries`] instead.
     type Answer: Serialize + DeserializeOwned + Send;
 
     /// Answers a query, on one node. Commands wait while this runs, so it must be short, whatever a client asks. It must
@@ -42,6 +44,48 @@ pub trait Queries {
         let _ = query;
         None
     }
+}
+
+/// [`Queries`] that can fail, as those of a database can. Implement one of the two traits: the first implies this one.
+///
+/// An error reaches the caller as [`ReplicaError::Refused`], with its message. The node goes on.
+pub trait TryQueries {
+    /// What a client asks; usually an enum.
+    type Query: Serialize + DeserializeOwned + Send;
+    /// What the client gets if the query succeeds.
+    type Answer: Serialize + DeserializeOwned + Send + 'static;
+
+    /// Answers a query as [`Queries::query`] does, or fixes the state for it as [`Queries::background_query`] does.
+    ///
+    /// # Errors
+    /// The query is refused.
+    fn try_query(&self, query: Self::Query) -> Result<Answering<Self::Answer>, AppError>;
+}
+
+/// How a [query](TryQueries::try_query) is answered.
+#[non_exhaustive]
+pub enum Answering<Answer> {
+    /// With this value.
+    Now(Answer),
+    /// By this closure, on a thread for blocking work, while commands go on.
+    Later(Box<dyn FnOnce() -> Result<Answer, AppError> + Send>),
+}
+
+impl<S: Queries<Answer: 'static>> TryQueries for S {
+    type Query = S::Query;
+    type Answer = S::Answer;
+
+    fn try_query(&self, query: S::Query) -> Result<Answering<S::Answer>, AppError> {
+        Ok(match self.background_query(&query) {
+            Some(later) => Answering::Later(Box::new(|| Ok(later()))),
+            None => Answering::Now(self.query(query)),
+        })
+    }
+}
+
+/// What the caller of a query that has failed is told.
+pub(crate) fn query_failed(error: impl Display) -> ReplicaError {
+    ReplicaError::Refused(format!("the query has failed: {}", harmless(&error.to_string())))
 }
 
 /// What has become of a query when the state is unlocked again.
@@ -85,7 +129,7 @@ pub enum Admin {
 }
 
 /// The query type of an application's state.
-pub(crate) type QueryOf<A> = <<A as Application>::State as Queries>::Query;
+pub(crate) type QueryOf<A> = <<A as Application>::State as TryQueries>::Query;
 
 /// Who makes a call, and in which group.
 #[derive(Clone, Copy)]
@@ -172,7 +216,7 @@ impl<A: Application> Rights<A> {
         allows: impl Fn(&str, GroupId, Call<'_, A::Command, QueryOf<A>>) -> bool + Send + Sync + 'static,
     ) -> Self
     where
-        A::State: Queries,
+        A::State: TryQueries,
     {
         let closure = Arc::new(Closure { allows, application: PhantomData::<fn() -> A> });
         let typed = closure.clone();
@@ -186,7 +230,7 @@ impl<A: Application> Rights<A> {
     /// Answers the queries of members from now on. What clients may do stays as it is.
     pub(crate) fn answer_members(&mut self)
     where
-        A::State: Queries,
+        A::State: TryQueries,
     {
         if self.typed.is_none() {
             self.typed = Self::new(|_, _, _| false).typed;
@@ -264,7 +308,7 @@ struct Closure<A, F> {
 
 impl<A, F> Closure<A, F>
 where
-    A: Application<State: Queries>,
+    A: Application<State: TryQueries>,
     F: Fn(&str, GroupId, Call<'_, A::Command, QueryOf<A>>) -> bool,
 {
     fn check(&self, caller: Caller<'_>, call: Call<'_, A::Command, QueryOf<A>>) -> Result<(), ReplicaError> {
@@ -287,7 +331,7 @@ where
 
 impl<A, F> Typed<A> for Closure<A, F>
 where
-    A: Application<State: Queries>,
+    A: Application<State: TryQueries>,
     F: Fn(&str, GroupId, Call<'_, A::Command, QueryOf<A>>) -> bool + Send + Sync,
 {
     fn check_submit(&self, caller: Caller<'_>, command: &A::Command) -> Result<(), ReplicaError> {
@@ -317,13 +361,14 @@ where
             }
             let run = |state: &A::State| {
                 let index = shared.feed.state_index();
-                let Some(later) = state.background_query(&query) else {
-                    return Ran::AtOnce(index, state.query(query));
+                let later = match state.try_query(query).map_err(query_failed)? {
+                    Answering::Now(answer) => return Ok(Ran::AtOnce(index, answer)),
+                    Answering::Later(later) => later,
                 };
-                let work = move || guarded("the query", || encode_answer(index, later()));
-                Ran::Later(shared.readers.start(work).map_or(Queried::NoRoom, Queried::InBackground))
+                let work = move || guarded("the query", || encode_answer(index, later().map_err(query_failed)?));
+                Ok(Ran::Later(shared.readers.start(work).map_or(Queried::NoRoom, Queried::InBackground)))
             };
-            match reads::read(state, &shared.work, |state| guarded("the query", || Ok(run(state)))).await?? {
+            match reads::read(state, &shared.work, |state| guarded("the query", || run(state))).await?? {
                 Ran::AtOnce(index, answer) => encode_answer(index, answer).map(Queried::Answered),
                 Ran::Later(queried) => Ok(queried),
             }

@@ -5,10 +5,10 @@ use raft_net::pki::{DEFAULT_VALIDITY, PkiError};
 use raft_node_remote::{Remote, RemoteOptions};
 
 use super::{CLUSTER, TestCluster, TestError, Tested};
-use crate::{Queries, Replicated};
+use crate::{Replicated, TryQueries};
 
 /// The client of an application with the state `S`.
-type RemoteOf<C, R, S> = Remote<C, R, <S as Queries>::Query, <S as Queries>::Answer>;
+type RemoteOf<C, R, S> = Remote<C, R, <S as TryQueries>::Query, <S as TryQueries>::Answer>;
 
 impl<A: Replicated, T: Tested<App = A>> TestCluster<T> {
     /// Connects a client whose certificate has this `name`. The nodes need
@@ -18,7 +18,7 @@ impl<A: Replicated, T: Tested<App = A>> TestCluster<T> {
     /// The name is no DNS label, or no node answers.
     pub async fn remote(&self, name: &str) -> Result<RemoteOf<A::Command, A::Reply, A::State>, TestError>
     where
-        A::State: Queries,
+        A::State: TryQueries,
     {
         self.remote_with(name, RemoteOptions::default()).await
     }
@@ -33,7 +33,7 @@ impl<A: Replicated, T: Tested<App = A>> TestCluster<T> {
         options: RemoteOptions,
     ) -> Result<RemoteOf<A::Command, A::Reply, A::State>, TestError>
     where
-        A::State: Queries,
+        A::State: TryQueries,
     {
         Ok(Remote::connect_with(self.addresses.values().cloned(), self.client_tls(name)?, options).await?)
     }
