@@ -81,7 +81,7 @@ pub use raft_core::{LogIndex, NodeId, Role};
 pub use raft_net::{CongestionControl, TlsIdentity, pki};
 pub use raft_node_replica::{
     Admin, Answering, App, AppError, BackgroundChecksum, BackgroundReads, Call, Change, Changes, ConcurrentReads,
-    DiskApp, EventError, Leadership, OnDisk, Queries, Record, Remote, RemoteChanges, RemoteOptions, Replica,
+    DiskApp, EventError, Leadership, OnDisk, Queries, Record, Rejected, Remote, RemoteChanges, RemoteOptions, Replica,
     ReplicaBuilder, ReplicaError, Replicated, SnapshotWriter, TryQueries, VerifyError, View, checksum,
     snapshot_checksum, testing,
 };

@@ -3,6 +3,7 @@
 //! ```text
 //! command   COMMAND | value
 //! reply     index of the command, u64 LE | value, or nothing if it cannot be encoded
+//!           index of the command, u64 LE | REJECTED | the reason, as UTF-8
 //! ```
 //!
 //! A value is `MessagePack` with the names of fields and variants. Errors are texts that are safe to print.
@@ -16,8 +17,15 @@ use rmp_serde::decode::{Deserializer, Error, ReadSlice};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
+use crate::error::ReplicaError;
+
 /// 0xf5 is never part of UTF-8, so no text is taken for a command.
 pub const COMMAND: [u8; 4] = *b"\xf5ac1";
+
+/// No value of `MessagePack` begins with this byte.
+const REJECTED: u8 = 0xc1;
+/// Most characters of a rejection's reason. With these, a session can always keep the reply.
+const REASON_CHARS: usize = 1000;
 
 const LEFT_OVER: &str = "bytes are left over";
 
@@ -81,6 +89,29 @@ pub fn encode_reply<T: Serialize>(index: LogIndex, reply: &T) -> Vec<u8> {
     })
 }
 
+/// The reply to the command at `index`, which the application has rolled back.
+pub fn encode_rejection(index: LogIndex, reason: &str) -> Vec<u8> {
+    let reason: String = reason.chars().take(REASON_CHARS).collect();
+    [&index.0.to_le_bytes()[..], &[REJECTED], reason.as_bytes()].concat()
+}
+
+/// The reason, if `reply` is from [`encode_rejection`].
+pub fn rejection(reply: &[u8]) -> Option<String> {
+    let reason = reply.get(size_of::<u64>()..)?.strip_prefix(&[REJECTED])?;
+    Some(text(String::from_utf8_lossy(reason)))
+}
+
+/// What the caller of a command gets for its `reply`.
+///
+/// # Errors
+/// The command was rejected, or its reply is lost.
+pub fn decode_outcome<T: DeserializeOwned>(reply: &[u8]) -> Result<(LogIndex, T), ReplicaError> {
+    match rejection(reply) {
+        Some(reason) => Err(ReplicaError::Refused(format!("the command was rolled back: {reason}"))),
+        None => decode_reply(reply).map_err(ReplicaError::ReplyLost),
+    }
+}
+
 /// Skips unknown fields, which the leader may have during an upgrade.
 ///
 /// # Errors
@@ -117,6 +148,15 @@ mod tests {
     fn the_stored_bytes_stay_as_they_are() {
         assert_eq!(encode(COMMAND, &Old::Add { n: 7 }).unwrap(), b"\xf5ac1\x81\xa3Add\x81\xa1n\x07");
         assert_eq!(encode_reply(LogIndex(3), &()), b"\x03\0\0\0\0\0\0\0\xc0");
+        assert_eq!(encode_rejection(LogIndex(3), "no"), b"\x03\0\0\0\0\0\0\0\xc1no");
+    }
+
+    #[test]
+    fn a_rejection_is_a_refusal_with_a_short_and_harmless_reason() {
+        let reply = encode_rejection(LogIndex(0xc1), &"\n".repeat(100_000));
+        assert_eq!(rejection(&reply), Some("\\n".repeat(REASON_CHARS)));
+        std::assert_matches!(decode_outcome::<()>(&reply), Err(ReplicaError::Refused(_)));
+        assert_eq!(decode_outcome(&encode_reply(LogIndex(0xc1), &0xc1)), Ok((LogIndex(0xc1), 0xc1)));
     }
 
     #[test]

@@ -98,12 +98,12 @@ pub fn encode_command(command: &impl Serialize) -> Result<Vec<u8>, ReplicaError>
 /// The index and the reply of a command that was applied.
 ///
 /// # Errors
-/// The reply is too long, or no `R`.
+/// The command was rejected, or the reply is too long, or no `R`.
 pub fn decode_reply<R: DeserializeOwned>(reply: &[u8]) -> Result<(LogIndex, R), ReplicaError> {
     if reply.len() > REPLY_BYTES {
         return Err(ReplicaError::ReplyLost(format!("it has more than {REPLY_BYTES} bytes")));
     }
-    format::decode_reply(reply).map_err(ReplicaError::ReplyLost)
+    format::decode_outcome(reply)
 }
 
 /// The body of a read with a caller's query.

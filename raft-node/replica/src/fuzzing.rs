@@ -88,9 +88,9 @@ pub fn typed(data: &[u8]) -> bool {
     let is_snapshot = restore(&mut node, data);
     assert!(is_snapshot || cut(&mut node) == blank, "a refused snapshot has changed the state");
 
-    let reply = format::decode_reply::<Option<Note>>(data);
+    let reply = format::decode_outcome::<Option<Note>>(data);
     if let Ok((index, note)) = &reply {
-        assert_eq!(format::decode_reply(&format::encode_reply(*index, note)), reply);
+        assert_eq!(format::decode_outcome(&format::encode_reply(*index, note)), reply);
     }
 
     let command = clients::check::<Notes>(data);

@@ -42,7 +42,7 @@ pub mod fuzzing;
 
 pub use application::app::App;
 pub use application::disk::{
-    AppError, BackgroundChecksum, BackgroundReads, ConcurrentReads, DiskApp, OnDisk, Record, SnapshotWriter,
+    AppError, BackgroundChecksum, BackgroundReads, ConcurrentReads, DiskApp, OnDisk, Record, Rejected, SnapshotWriter,
 };
 pub use application::format::{checksum, snapshot_checksum};
 pub use application::replicated::Replicated;

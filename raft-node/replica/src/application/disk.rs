@@ -15,6 +15,20 @@ use serde::de::DeserializeOwned;
 /// Why a [`DiskApp`] cannot go on.
 pub type AppError = Box<dyn std::error::Error + Send + Sync>;
 
+/// The error of an [`apply`](DiskApp::apply) that has rolled back all its changes, as it does on every node. The node goes
+/// on, the caller gets [`ReplicaError::Refused`](crate::ReplicaError::Refused) with the reason, and the command is not
+/// among the [changes](crate::Replica::changes).
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+pub struct Rejected(String);
+
+impl Rejected {
+    /// The caller sees the first 1000 characters of `reason`.
+    pub fn new(reason: impl Into<String>) -> Self {
+        Rejected(reason.into())
+    }
+}
+
 /// A key, and bytes that only the library understands. See [`DiskApp::commit`].
 pub type Record = (u32, Vec<u8>);
 
@@ -70,7 +84,7 @@ pub trait DiskApp: Send + 'static {
     ///
     /// # Errors
     /// The node stops. So return an error only for a fault of this node, such as a full disk. A command that all nodes
-    /// would reject, for example because it breaks a constraint, needs a reply that says so.
+    /// would reject, for example because it breaks a constraint, needs a reply that says so, or the error [`Rejected`].
     fn apply(&mut self, index: LogIndex, command: Self::Command) -> Result<Self::Reply, AppError>;
 
     /// See [`App::USES_TIME`](crate::App::USES_TIME).

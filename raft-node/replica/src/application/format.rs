@@ -15,7 +15,9 @@
 use std::io::{self, Read, Write};
 
 use bytes::Bytes;
-pub(crate) use raft_node_remote::format::{COMMAND, decode, decode_from, decode_reply, encode, encode_reply};
+pub(crate) use raft_node_remote::format::{
+    COMMAND, decode, decode_from, decode_outcome, encode, encode_rejection, encode_reply, rejection,
+};
 use serde::Serialize;
 
 use super::disk::{BackgroundChecksum, SnapshotWriter};

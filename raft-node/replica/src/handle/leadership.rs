@@ -90,7 +90,7 @@ impl<A: Replicated> Leadership<A> {
         let attempts = node.router.begin(Repeat::Never);
         let command = Bytes::from(self.replica.prepare(command, &attempts).await?);
         let reply = self.propose(attempts, || node.shared.clock.stamp(command.clone())).await?;
-        Ok(format::decode_reply(&reply).map_err(ReplicaError::ReplyLost)?.1)
+        Ok(format::decode_outcome(&reply)?.1)
     }
 
     async fn propose(

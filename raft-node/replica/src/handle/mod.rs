@@ -137,7 +137,7 @@ impl<A: Replicated> Replica<A> {
         let attempts = self.member.router.begin(Repeat::Recognised);
         let command = self.prepare(command, &attempts).await?;
         let reply = self.member.sessions.submit(AsMember(attempts, &self.member.shared.clock), &command).await?;
-        format::decode_reply(&reply).map_err(ReplicaError::ReplyLost)
+        format::decode_outcome(&reply)
     }
 
     /// Encodes a command, and waits until all members can apply it.

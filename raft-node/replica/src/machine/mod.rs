@@ -19,7 +19,7 @@ use raft_node_remote::change::Item;
 use raft_node_runtime::StartError;
 
 use super::error::caught;
-use crate::application::disk::AppError;
+use crate::application::disk::{AppError, Rejected};
 use crate::application::format::{self, Entry};
 use crate::application::marker::Marker;
 use crate::application::records::{self, Keys, Progress, Unusable};
@@ -335,7 +335,12 @@ fn carry_out_and_record<A: Application>(
     };
     let events = deadline_events(app, index, progress.time)?;
     let reply = carry_out(app, step, progress, shared)?;
-    recorded.push(Item { index, time: progress.time, command, reply: reply.clone(), events });
+    if format::rejection(&reply).is_none() {
+        recorded.push(Item { index, time: progress.time, command, reply: reply.clone(), events });
+    } else if progress.time.is_some() {
+        // Only the time has advanced, as at a tick.
+        recorded.push(Item { index, time: progress.time, command: Vec::new(), reply: Vec::new(), events });
+    }
     Ok(reply)
 }
 
@@ -356,8 +361,11 @@ fn carry_out<A: Application>(
             shared.quick_commands.note::<A>(&command);
             advance_time(app, index, progress.time)?;
             let outcome = caught(|| app.apply(index, command)).map_err(|text| Failure::Panic(index, text))?;
-            let reply = outcome.map_err(|error| Failure::of(format!("apply the command at index {index}"), &error))?;
-            Ok(format::encode_reply(index, &reply))
+            match outcome {
+                Ok(reply) => Ok(format::encode_reply(index, &reply)),
+                Err(error) if error.is::<Rejected>() => Ok(format::encode_rejection(index, &error.to_string())),
+                Err(error) => Err(Failure::of(format!("apply the command at index {index}"), &error)),
+            }
         }
         Entry::RequireVersion(version) => {
             check_version::<A>(version)?;

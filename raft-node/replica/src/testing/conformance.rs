@@ -14,7 +14,7 @@ use raft_node_api::{Replies, conformance};
 use crate::application::format::{self, Entry};
 use crate::application::stamp;
 use crate::machine::Machine;
-use crate::{AppError, DiskApp, OnDisk};
+use crate::{AppError, DiskApp, OnDisk, Rejected};
 
 /// Checks that a [`DiskApp`] keeps its contract, without a cluster.
 ///
@@ -63,7 +63,9 @@ fn check_views<D: DiskApp>(mut app: D, commands: &[D::Command]) -> Result<(), Ap
         if D::USES_TIME {
             app.advance_time(Duration::from_hours(index.0))?;
         }
-        app.apply(index, command)?;
+        if let Err(error) = app.apply(index, command) {
+            error.downcast::<Rejected>()?;
+        }
         app.commit(&[])?;
         assert_eq!(
             later()?,

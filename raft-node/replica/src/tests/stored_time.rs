@@ -100,7 +100,7 @@ fn apply_at(machine: &mut impl StateMachine<Error = Failure>, time: Duration) ->
     let entries = Segment::pack(machine.applied().next(), Term(1), EntryKind::Command, &[entry]).unwrap();
     let mut replies = Replies::new(true);
     machine.apply(&entries.into(), &mut replies)?;
-    Ok(format::decode_reply(replies.get(0).unwrap()).unwrap().1)
+    Ok(format::decode_outcome(replies.get(0).unwrap()).unwrap().1)
 }
 
 /// Restores one machine from a snapshot of another.
