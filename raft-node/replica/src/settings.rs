@@ -79,7 +79,8 @@ impl<A: Replicated> ReplicaSettings<A> {
 
     /// What the parts of a new replica share.
     pub(crate) fn shared(&self) -> Shared {
-        let shared = Shared::new(A::VERSION, A::USES_TIME);
+        let mut shared = Shared::new(A::VERSION, A::USES_TIME);
+        shared.migrates = A::MIGRATES;
         shared.checksums.set_mode(Mode::Replaying);
         shared.feed.keep(self.kept_change_bytes);
         shared.clock.set_offset(self.clock_offset);

@@ -71,6 +71,23 @@ pub trait DiskApp: Send + 'static {
         0
     }
 
+    /// Whether a new [version](Self::VERSION) changes the stored state, by [`migrate`](Self::migrate).
+    ///
+    /// The cluster then requires a version as soon as all members have it, without waiting for a command that needs it.
+    /// Version 0 is the state before the first migration, and reads wait until the cluster has left it. For that first step,
+    /// only the members that answer count.
+    const MIGRATES: bool = false;
+
+    /// Brings the state to `version`, within the transaction. Every node calls this at the same index: where the log begins
+    /// to require that version. Versions may be skipped. The rules of [`apply`](Self::apply) hold.
+    ///
+    /// # Errors
+    /// The node stops.
+    fn migrate(&mut self, version: u32) -> Result<(), AppError> {
+        let _ = version;
+        Ok(())
+    }
+
     /// Begins a transaction. Nothing of it may survive a crash or a drop before [`commit`](Self::commit).
     ///
     /// # Errors

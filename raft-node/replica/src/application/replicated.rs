@@ -35,6 +35,7 @@ pub trait Application: Sized + Send + Sync + 'static {
     const VERSION: u32;
     const IS_ON_DISK: bool;
     const USES_TIME: bool;
+    const MIGRATES: bool = false;
 
     fn needs(command: &Self::Command) -> u32;
     fn needs_time(command: &Self::Command) -> bool;
@@ -59,6 +60,10 @@ pub trait Application: Sized + Send + Sync + 'static {
     /// See [`App::is_quick`]. No command of a [`DiskApp`] is quick, since the loop does no I/O.
     fn is_quick(_: &Self::Command) -> bool {
         false
+    }
+
+    fn migrate(&mut self, _: u32) -> Result<(), AppError> {
+        Ok(())
     }
 
     fn begin(&mut self) -> Result<(), AppError> {
@@ -156,6 +161,7 @@ impl<D: DiskApp> Application for OnDisk<D> {
     const VERSION: u32 = D::VERSION;
     const IS_ON_DISK: bool = true;
     const USES_TIME: bool = D::USES_TIME;
+    const MIGRATES: bool = D::MIGRATES;
 
     fn needs(command: &D::Command) -> u32 {
         D::needs(command)
@@ -221,6 +227,10 @@ impl<D: DiskApp> Application for OnDisk<D> {
         *state = Some(taken);
         replaced();
         Ok(())
+    }
+
+    fn migrate(&mut self, version: u32) -> Result<(), AppError> {
+        self.app.get_mut().migrate(version)
     }
 
     fn begin(&mut self) -> Result<(), AppError> {

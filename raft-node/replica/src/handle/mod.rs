@@ -181,7 +181,7 @@ impl<A: Replicated> Replica<A> {
     /// [`ReplicaError::Unavailable`] or [`ReplicaError::Stopped`].
     pub async fn read<T>(&self, query: impl FnOnce(&A::State) -> T) -> Result<T, ReplicaError> {
         let mut attempts = self.member.router.begin(Repeat::Harmless);
-        route::catch_up(&mut attempts).await?;
+        self.catch_up(&mut attempts).await?;
         let late =
             |_| ReplicaError::Unavailable("this node's state is busy with a restore, a checksum or a command".into());
         timeout_at(attempts.end, self.read_stale_async(query)).await.map_err(late)?
@@ -211,7 +211,15 @@ impl<A: Replicated> Replica<A> {
     /// # Errors
     /// [`ReplicaError::Unavailable`] says what is missing; or [`ReplicaError::Stopped`].
     pub async fn ready(&self) -> Result<NodeId, ReplicaError> {
-        route::catch_up(&mut self.member.router.begin(Repeat::Harmless)).await
+        self.catch_up(&mut self.member.router.begin(Repeat::Harmless)).await
+    }
+
+    async fn catch_up(&self, attempts: &mut Attempts<'_>) -> Result<NodeId, ReplicaError> {
+        let leader = route::catch_up(attempts).await?;
+        if self.member.shared.awaits_first_migration() {
+            self.wait_until_applicable(1, false, attempts).await?;
+        }
+        Ok(leader)
     }
 
     /// Waits, without a timeout, until this node has applied the entry at `index`.

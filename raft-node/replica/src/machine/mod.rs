@@ -369,7 +369,10 @@ fn carry_out<A: Application>(
         }
         Entry::RequireVersion(version) => {
             check_version::<A>(version)?;
-            progress.required_version = progress.required_version.max(version);
+            if version > progress.required_version {
+                attempt(&format!("migrate to version {version}"), || app.migrate(version))?;
+                progress.required_version = version;
+            }
             Ok(Vec::new())
         }
         Entry::Checksum(id) => {

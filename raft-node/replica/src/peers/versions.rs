@@ -2,16 +2,20 @@
 //!
 //! When they have, an entry puts that on record, ahead of the command. From then on nobody is asked any more, so the
 //! command also works while a member is down, and a node that goes back stops before it meets the command.
+//!
+//! An application that [migrates](crate::DiskApp::MIGRATES) changes its state at that entry, so its leader proposes the entry
+//! without waiting for a command.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use futures_util::future::join_all;
 use raft_core::NodeId;
 use raft_node_api::facts::Facts;
 use raft_node_api::protocol::Request;
-use raft_node_runtime::cluster::route::Attempts;
+use raft_node_runtime::cluster::route::{Attempts, Repeat, Router};
 use tokio::sync::Mutex;
-use tokio::time::{Instant, timeout_at};
+use tokio::time::{Instant, sleep, timeout_at};
 
 use super::members::settled;
 use super::route::catch_up;
@@ -19,6 +23,11 @@ use super::status::status_of;
 use crate::application::format::Entry;
 use crate::error::ReplicaError;
 use crate::state::shared::Shared;
+
+/// Time between two surveys of the members, while a migration is pending.
+const SURVEY_INTERVAL: Duration = Duration::from_secs(1);
+/// How long one attempt at a migration may take. It outlasts the wait for a member that is down.
+const MIGRATION_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The version of each member, or why it is not known.
 type Versions = BTreeMap<NodeId, Result<u32, String>>;
@@ -50,10 +59,42 @@ impl Gate {
             Some(known) => known,
             none => none.insert((Instant::now(), survey(attempts.aside(), shared).await?)),
         };
+        if shared.awaits_first_migration() {
+            // A new cluster works as soon as a quorum runs. A member that turns out to be older stops at the entry.
+            versions.retain(|_, version| version.is_ok());
+        }
         check(versions, version)?;
+        let oldest = versions.values().flatten().copied().min();
+        let version = oldest.filter(|_| shared.migrates).unwrap_or(version);
         let request = Request::Write { group: attempts.router.raft.group(), command: Entry::require_version(version) };
         attempts.at_leader(&request, &attempts.router.raft).await?;
         catch_up(&mut attempts).await.map(drop)
+    }
+}
+
+/// While this node leads, has the log require each version that all members have. Ends at the `own` version, or with the node.
+pub(crate) async fn migrate(router: &Router, shared: &Shared, own: u32) {
+    let gate = Gate::default();
+    let mut leader = router.raft.leader();
+    let mut obstacle = None;
+    while shared.events.required_version() < own
+        && leader.wait_for(|leader| *leader == Some(router.raft.id())).await.is_ok()
+    {
+        let mut attempts = router.begin(Repeat::Harmless);
+        attempts.end = Instant::now() + MIGRATION_TIMEOUT;
+        let next = own.min(shared.events.required_version().saturating_add(1));
+        let attempt = async {
+            if let Err(why) = gate.require(attempts, shared, next).await {
+                if obstacle.replace(why.clone()).as_ref() != Some(&why) {
+                    tracing::info!(group = %router.raft.group(), %why, "the migration to version {next} is pending");
+                }
+                sleep(SURVEY_INTERVAL).await;
+            }
+        };
+        tokio::select! {
+            () = attempt => {}
+            _ = router.raft.stopped() => return,
+        }
     }
 }
 

@@ -359,6 +359,7 @@ where
             if let Some(caller) = caller {
                 self.check(caller, Call::Query(&query))?;
             }
+            shared.first_migration().await;
             let run = |state: &A::State| {
                 let index = shared.feed.state_index();
                 let later = match state.try_query(query).map_err(query_failed)? {

@@ -13,7 +13,7 @@ use raft_node_runtime::server::{Batch, GroupService, ServiceStatus, Ticket, carr
 use super::admission;
 use super::clients::Clients;
 use crate::application::replicated::Application;
-use crate::peers::{peer_changes, timekeeper, verify};
+use crate::peers::{peer_changes, timekeeper, verify, versions};
 use crate::state::shared::Shared;
 
 pub(crate) struct ReplicaService<A> {
@@ -85,6 +85,12 @@ impl<A: Application> ReplicaService<A> {
                 timekeeper::run(router.clone(), shared.clone()).await;
             }
         };
+        let migrate = async {
+            if A::MIGRATES {
+                // Boxed, so that its memory is freed when the last migration is applied.
+                Box::pin(versions::migrate(router, shared, A::VERSION)).await;
+            }
+        };
         // A group that stops waits for its backups. Its channels close before that.
         let end_backups = async {
             let mut leader = router.raft.leader();
@@ -96,6 +102,7 @@ impl<A: Application> ReplicaService<A> {
             verify::end_replay(router.raft.clone(), shared.clone()),
             shared.events.clone().follow(router.raft.clone()),
             keep_time,
+            migrate,
         );
     }
 }

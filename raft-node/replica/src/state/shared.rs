@@ -20,6 +20,8 @@ use super::readers::Readers;
 pub(crate) struct Shared {
     /// Of the application.
     version: u32,
+    /// See [`DiskApp::MIGRATES`](crate::DiskApp::MIGRATES).
+    pub(crate) migrates: bool,
     /// Only in the home group of a node with shards.
     pub(crate) home: Option<Home>,
     /// Only in the copy of a shard: where it notes what it requires, for the status of its node.
@@ -41,6 +43,7 @@ impl Shared {
     pub(crate) fn new(version: u32, uses_time: bool) -> Self {
         Shared {
             version,
+            migrates: false,
             home: None,
             required_on_node: None,
             events: Events::new().into(),
@@ -52,6 +55,19 @@ impl Shared {
             readers: Readers::new().into(),
             own_address: None,
             restored_term: AtomicU64::new(0),
+        }
+    }
+
+    /// Whether the application migrates, and has not had its first migration. Its state cannot be read yet.
+    pub(crate) fn awaits_first_migration(&self) -> bool {
+        self.migrates && self.version > 0 && self.events.required_version() == 0
+    }
+
+    /// Waits, without a timeout, for the [first migration](Self::awaits_first_migration).
+    pub(crate) async fn first_migration(&self) {
+        if self.awaits_first_migration() {
+            // The channel lives as long as `self`.
+            let _ = self.events.watch().wait_for(|view| view.required_version > 0).await;
         }
     }
 

@@ -22,6 +22,8 @@ use crate::{AppError, DiskApp, OnDisk, Rejected};
 /// transactions, after a snapshot is restored, and when the database is closed and opened again. Without a checksum only
 /// the replies are compared. The test cannot see whether `sync` reaches the disk. If the application uses the time, an hour
 /// passes from each command to the next. A [background checksum](DiskApp::background_checksum) must not see later commands.
+/// An application that [migrates](DiskApp::MIGRATES) does so only when a command [needs](DiskApp::needs) it, and at the end.
+/// So list the oldest commands first, and they are tested on the oldest state that they may meet.
 ///
 /// `open` is what [`Replica::on_disk`](crate::Replica::on_disk) gets. Use commands of all kinds, also ones that are rejected.
 ///
@@ -30,7 +32,9 @@ use crate::{AppError, DiskApp, OnDisk, Rejected};
 pub fn check_disk_app<D: DiskApp>(open: impl Fn(&Path) -> Result<D, AppError>, commands: &[D::Command]) {
     let recorder = Recorder::default();
     let mut session = at_once(Session::open(&recorder));
+    let require = |version| recorder.log.lock().extend(D::MIGRATES.then(|| Entry::require_version(version)));
     for (hour, command) in (1..).zip(commands) {
+        require(D::needs(command));
         let command = format::encode(format::COMMAND, command).expect("the command can be encoded");
         at_once(session.propose(&recorder, &command));
         if D::USES_TIME
@@ -42,6 +46,7 @@ pub fn check_disk_app<D: DiskApp>(open: impl Fn(&Path) -> Result<D, AppError>, c
         recorder.log.lock().push(Entry::checksum(0));
         at_once(session.retry(&recorder));
     }
+    require(D::VERSION);
     let open_app = |dir: &Path| open(dir).unwrap_or_else(|error| panic!("the database cannot be opened: {error}"));
     let open = |dir: &Path| {
         let app = OnDisk::new(open_app(dir), None);
@@ -54,6 +59,11 @@ pub fn check_disk_app<D: DiskApp>(open: impl Fn(&Path) -> Result<D, AppError>, c
 
 /// Checks that a background checksum is that of the state at its beginning.
 fn check_views<D: DiskApp>(mut app: D, commands: &[D::Command]) -> Result<(), AppError> {
+    if D::MIGRATES {
+        app.begin()?;
+        app.migrate(D::VERSION)?;
+        app.commit(&[])?;
+    }
     for (index, command) in (1..).map(LogIndex).zip(commands) {
         let Some(at_once) = app.background_checksum()? else { continue };
         let expected = at_once()?;
