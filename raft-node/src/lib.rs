@@ -46,6 +46,7 @@
 //! | to | use |
 //! |---|---|
 //! | keep the state in memory, or in a database | [`App`], [`DiskApp`] |
+//! | keep the state in SQLite | the module `sqlite`, with the feature of that name |
 //! | set up a node | [`ReplicaBuilder`], with certificates from [`pki`] |
 //! | write, read and change the members | [`Replica`], whose [`ReplicaError`] says whether a command took effect |
 //! | serve clients that are not members | [`ReplicaBuilder::serve_clients`], [`Queries`], [`Remote`] |
@@ -79,6 +80,8 @@ pub mod sessions;
 
 pub use raft_core::{LogIndex, NodeId, Role};
 pub use raft_net::{CongestionControl, TlsIdentity, pki};
+#[cfg(feature = "sqlite")]
+pub use raft_node_replica::sqlite;
 pub use raft_node_replica::{
     Admin, Answering, App, AppError, BackgroundChecksum, BackgroundReads, Call, Change, Changes, ConcurrentReads,
     DiskApp, EventError, Leadership, OnDisk, Queries, Record, Rejected, Remote, RemoteChanges, RemoteOptions, Replica,
@@ -111,6 +114,16 @@ struct ChangesPage;
 #[cfg(doctest)]
 #[doc = include_str!("../../docs/replica.md")]
 struct ReplicaPage;
+
+/// Compiles and runs the examples of `docs/sqlite.md`.
+#[cfg(all(doctest, feature = "sqlite"))]
+#[doc = include_str!("../../docs/sqlite.md")]
+struct SqlitePage;
+
+/// Compiles and runs the example of `docs/disk.md`.
+#[cfg(doctest)]
+#[doc = include_str!("../../docs/disk.md")]
+struct DiskPage;
 
 /// Compiles and runs the examples of `docs/clients.md`.
 #[cfg(doctest)]

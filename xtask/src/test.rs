@@ -12,8 +12,9 @@ use crate::report::human;
 use crate::test_programs::{FULL, Packages, Program};
 use crate::{chaos, prerequisites, setup, sim, workspace};
 
-/// Code that is tested although a plain build leaves it out: the chaos program, and a trial of the load generator.
-const FEATURES: &str = "raft-node-chaos/program,raft-benches/submit";
+/// Code that is tested although a plain build leaves it out: the chaos program, a trial of the load generator, and the
+/// SQLite layer.
+const FEATURES: &str = "raft-node-chaos/program,raft-benches/submit,raft-node-replica/sqlite,raft-node-shards/sqlite";
 /// Test programs that run at a time. One begins while the last tests of another still wait.
 const PROGRAMS: usize = 2;
 /// Test threads of a program at least. Most tests with real nodes wait, for elections and timeouts, and leave their

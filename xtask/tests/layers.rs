@@ -67,6 +67,7 @@ fn replica_imports_point_one_way() {
         "settings",
         "start",
         "builder",
+        "sqlite",
         "groups",
         "testing",
         "tests",
@@ -159,11 +160,13 @@ fn mvcc_stores_only_through_the_backend() {
 }
 
 #[test]
-fn a_client_needs_no_rocksdb() {
+fn a_client_needs_neither_rocksdb_nor_sqlite() {
     assert!(depends_on("raft-storage", "rocksdb"));
     assert!(!depends_on("raft-node-api", "rocksdb"));
     assert!(!depends_on("raft-node-client", "rocksdb"));
     assert!(!depends_on("raft-node-remote", "rocksdb"));
+    assert!(depends_on("raft-node-replica", "sqlite"));
+    assert!(!depends_on("raft-node-remote", "sqlite"));
     assert!(!depends_on("raft-node-remote", "raft-node-runtime"));
 }
 

@@ -28,6 +28,9 @@ mod start;
 
 mod builder;
 
+#[cfg(feature = "sqlite")]
+pub mod sqlite;
+
 #[doc(hidden)]
 pub mod groups;
 

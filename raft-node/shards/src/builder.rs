@@ -6,6 +6,8 @@ use std::sync::Arc;
 
 use raft_node_api::{MemberInfo, ShardId};
 use raft_node_replica::groups::{Groups, Opener, ReplicaSettings, StartFailure};
+#[cfg(feature = "sqlite")]
+use raft_node_replica::sqlite::{SqlApp, Sqlite};
 use raft_node_replica::{App, AppError, Call, DiskApp, OnDisk, Replicated, TryQueries};
 #[cfg(doc)]
 use raft_node_replica::{Replica, ReplicaBuilder};
@@ -52,6 +54,14 @@ impl<D: DiskApp> Shards<OnDisk<D>> {
             let open = open.clone();
             Opener::on_disk(move |dir| open(shard, dir))
         }))
+    }
+}
+
+#[cfg(feature = "sqlite")]
+impl Shards<()> {
+    /// Begins to describe a node that has a SQLite database for each copy of a shard. Needs the feature `sqlite`.
+    pub fn sqlite<A: SqlApp>() -> ShardsBuilder<OnDisk<Sqlite<A>>> {
+        Shards::on_disk(|_, dir| Sqlite::open(dir))
     }
 }
 

@@ -415,6 +415,6 @@ impl<D: ConcurrentReads> Replica<OnDisk<D>> {
         query: impl FnOnce(&D::Reader) -> T + Send + 'static,
     ) -> Result<T, ReplicaError> {
         let end = self.member.router.begin(Repeat::Harmless).end;
-        self.member.shared.readers.clone().run(self.state.clone(), end, query).await
+        self.member.shared.readers.clone().run(self.state.clone(), end, D::reader, query).await
     }
 }

@@ -1,4 +1,4 @@
-//! Runs the queries of a [`ConcurrentReads`] application, the reads of views and the background queries of clients, beside
+//! Runs the queries of a [`DiskApp`], the reads of views and the background queries of clients, beside
 //! each other and beside commands.
 
 use std::any::Any;
@@ -9,7 +9,7 @@ use tokio::sync::Semaphore;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, timeout_at};
 
-use crate::application::disk::{ConcurrentReads, OnDisk};
+use crate::application::disk::{DiskApp, OnDisk};
 use crate::application::replicated::State;
 use crate::error::ReplicaError;
 
@@ -49,13 +49,14 @@ impl Readers {
     }
 
     /// Runs `query` on a thread for blocking work, if there is room for it before `end`.
-    pub(crate) async fn run<D: ConcurrentReads, T: Send + 'static>(
+    pub(crate) async fn run<D: DiskApp, R: Send + Sync + 'static, T: Send + 'static>(
         self: Arc<Self>,
         state: State<OnDisk<D>>,
         end: Instant,
-        query: impl FnOnce(&D::Reader) -> T + Send + 'static,
+        reader_of: fn(&D) -> R,
+        query: impl FnOnce(&R) -> T + Send + 'static,
     ) -> Result<T, ReplicaError> {
-        self.spawn(end, move |readers| Ok(query(&*readers.reader(&state, end)?))).await
+        self.spawn(end, move |readers| Ok(query(&*readers.reader(&state, end, reader_of)?))).await
     }
 
     /// Like [`run`](Self::run), for any `work` that reads the application's data.
@@ -89,11 +90,12 @@ impl Readers {
         }))
     }
 
-    fn reader<D: ConcurrentReads>(
+    fn reader<D: DiskApp, R: Send + Sync + 'static>(
         &self,
         state: &State<OnDisk<D>>,
         end: Instant,
-    ) -> Result<Arc<D::Reader>, ReplicaError> {
+        reader_of: fn(&D) -> R,
+    ) -> Result<Arc<R>, ReplicaError> {
         let cached = self.reader.lock().clone();
         if let Some(reader) = cached.and_then(|reader| reader.downcast().ok()) {
             return Ok(reader);
@@ -101,7 +103,7 @@ impl Readers {
         // The state stays locked until the reader is cached, so that no restore comes in between.
         let busy = || ReplicaError::Unavailable("the state is busy with a restore or another long call".to_owned());
         let state = state.try_read_until(end.into_std()).ok_or_else(busy)?;
-        let reader = Arc::new(state.as_ref().ok_or(ReplicaError::Stopped)?.app.lock().reader());
+        let reader = Arc::new(reader_of(&state.as_ref().ok_or(ReplicaError::Stopped)?.app.lock()));
         *self.reader.lock() = Some(reader.clone());
         Ok(reader)
     }

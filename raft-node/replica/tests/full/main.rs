@@ -11,6 +11,8 @@ mod groups;
 mod membership;
 mod monitoring;
 mod remote;
+#[cfg(feature = "sqlite")]
+mod sqlite;
 mod support;
 mod time;
 mod versions;

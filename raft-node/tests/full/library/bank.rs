@@ -1,11 +1,11 @@
-//! The example `bank` of `docs/disk.md`, with its `SQLite` database, on real nodes.
+//! The example `bank` of `docs/sqlite.md`, with its SQLite database, on real nodes.
 
 #[path = "../../../examples/bank.rs"]
 #[expect(dead_code, reason = "its `main` is not that of the tests")]
 mod example;
 
-use std::path::Path;
-
+use raft_node::sqlite::rusqlite::{self, ffi};
+use raft_node::sqlite::{SqlApp, Sqlite, Transaction};
 use raft_node::testing::TestCluster;
 use raft_node::{NodeId, OnDisk, Replica, ReplicaBuilder, ReplicaError};
 
@@ -13,19 +13,19 @@ use self::example::{Bank, Outcome, Transfer};
 use testkit::apps::keep_no_entries;
 use testkit::{Load, Site, eventually};
 
-type Node = Replica<OnDisk<Bank>>;
+type Node = Replica<OnDisk<Sqlite<Bank>>>;
 
 fn deposit(to: u32, amount: u32) -> Transfer {
     Transfer { from: 0, to, amount }
 }
 
 async fn balance(node: &Node, account: u32) -> i64 {
-    node.read(|bank| bank.balance(account)).await.unwrap().unwrap()
+    node.query(move |db| example::balance(db, account)).await.unwrap()
 }
 
 /// A node that keeps no entries behind its snapshots, so that others get those.
-fn builder() -> ReplicaBuilder<OnDisk<Bank>> {
-    Replica::on_disk(Bank::open).snapshot_policy(keep_no_entries())
+fn builder() -> ReplicaBuilder<OnDisk<Sqlite<Bank>>> {
+    Replica::sqlite::<Bank>().snapshot_policy(keep_no_entries())
 }
 
 async fn compact(node: &Node) {
@@ -34,17 +34,6 @@ async fn compact(node: &Node) {
     let index = node.raft().snapshot().await.unwrap();
     let is_compacted = async || node.raft().status().await.ok().filter(|status| status.log_start.index >= index);
     eventually("the log is compacted", is_compacted).await;
-}
-
-#[test]
-fn the_page_shows_the_example() {
-    let (page, program) = (include_str!("../../../../docs/disk.md"), include_str!("../../../examples/bank.rs"));
-    let words = |text: &str| text.split_whitespace().collect::<Vec<_>>().join(" ");
-    let blocks: Vec<_> = page.split("```rust\n").skip(1).map(|rest| rest.split("```").next().unwrap()).collect();
-    assert_ne!(blocks, [] as [&str; 0]);
-    for block in blocks {
-        assert!(words(program).contains(&words(block)), "{block}");
-    }
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -87,15 +76,25 @@ async fn every_transfer_is_applied_once_across_crashes_a_wiped_node_and_a_fourth
     cluster.verify().await.unwrap();
 }
 
+/// The bank, on a disk that is full at the fifth account.
+struct SmallDisk;
+
+impl SqlApp for SmallDisk {
+    type Command = Transfer;
+    type Reply = Outcome;
+    const MIGRATIONS: &[&str] = Bank::MIGRATIONS;
+
+    fn apply(tx: &Transaction, transfer: Transfer) -> rusqlite::Result<Outcome> {
+        let is_full = transfer.to == 5;
+        let outcome = Bank::apply(tx, transfer)?;
+        if is_full { Err(rusqlite::Error::SqliteFailure(ffi::Error::new(ffi::SQLITE_FULL), None)) } else { Ok(outcome) }
+    }
+}
+
 #[tokio::test]
 async fn a_full_database_stops_the_node_and_loses_nothing() {
     let site = Site::new();
-    let limited = |dir: &Path| {
-        let bank = Bank::open(dir)?;
-        bank.0.execute_batch("PRAGMA max_page_count = 4")?;
-        Ok(bank)
-    };
-    let node = site.place(Replica::on_disk(limited), 1, &[1]).start().await.unwrap();
+    let node = site.place(Replica::sqlite::<SmallDisk>(), 1, &[1]).start().await.unwrap();
     let mut last = 1;
     let error = loop {
         match node.submit(deposit(last, u32::MAX)).await {
@@ -105,7 +104,7 @@ async fn a_full_database_stops_the_node_and_loses_nothing() {
     };
     assert!(error.may_have_effect(), "{error}");
     let failure = node.stopped().await.unwrap_err().to_string();
-    assert!(failure.contains("disk is full") && failure.contains("start the node again"), "{failure}");
+    assert!(failure.contains("is full") && failure.contains("start the node again"), "{failure}");
     assert_eq!(node.read_stale(|_| ()), Err(ReplicaError::Stopped));
 
     let node = site.place(builder(), 1, &[1]).start().await.unwrap();
