@@ -34,6 +34,10 @@ impl Application for Observer {
         Some(format!("{cause}. If you trust the disk, make a new snapshot, and then restart the node"))
     }
 
+    fn program_error(&self) -> Option<&'static str> {
+        self.shared.ignored_deadline.problem()
+    }
+
     fn computes_checksum(&self) -> bool {
         self.shared.work.is_at(Work::Checksum)
     }

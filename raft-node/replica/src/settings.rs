@@ -12,6 +12,7 @@ use crate::port::clients::Clients;
 use crate::port::rights::{Call, Rights, TryQueries};
 use crate::port::service::ReplicaService;
 use crate::state::checksums::Mode;
+use crate::state::ignored_deadline::IgnoredDeadline;
 use crate::state::shared::Shared;
 
 /// Long enough for an election, and for the first start, at which a node waits 5 s for peers that are missing.
@@ -29,6 +30,7 @@ pub struct ReplicaSettings<A> {
     pub(crate) rights: Rights<A>,
     /// By how many nanoseconds the clock of a test cluster's node is ahead of the system's.
     pub(crate) clock_offset: i128,
+    pub(crate) ignored_deadline: IgnoredDeadline,
 }
 
 impl<A> Default for ReplicaSettings<A> {
@@ -39,6 +41,7 @@ impl<A> Default for ReplicaSettings<A> {
             metrics: None,
             rights: Rights::default(),
             clock_offset: 0,
+            ignored_deadline: IgnoredDeadline::default(),
         }
     }
 }
@@ -73,14 +76,21 @@ impl<A: Replicated> ReplicaSettings<A> {
 
     /// The settings of the home group, on a node whose other groups have these settings.
     pub(crate) fn of_home<H>(&self) -> ReplicaSettings<H> {
-        let ReplicaSettings { timeout, metrics, clock_offset, .. } = *self;
-        ReplicaSettings { timeout, kept_change_bytes: 0, metrics, rights: self.rights.of_home(), clock_offset }
+        ReplicaSettings {
+            timeout: self.timeout,
+            kept_change_bytes: 0,
+            metrics: self.metrics,
+            rights: self.rights.of_home(),
+            clock_offset: self.clock_offset,
+            ignored_deadline: self.ignored_deadline.clone(),
+        }
     }
 
     /// What the parts of a new replica share.
     pub(crate) fn shared(&self) -> Shared {
         let mut shared = Shared::new(A::VERSION, A::USES_TIME);
         shared.migrates = A::MIGRATES;
+        shared.ignored_deadline = self.ignored_deadline.clone();
         shared.checksums.set_mode(Mode::Replaying);
         shared.feed.keep(self.kept_change_bytes);
         shared.clock.set_offset(self.clock_offset);

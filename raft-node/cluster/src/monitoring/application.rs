@@ -43,6 +43,12 @@ pub trait Application: Send + Sync {
         None
     }
 
+    /// A mistake in the program that all nodes run. Like a lack of space, it fails `/health` but not `/readyz`: another node
+    /// would serve no better, and the rolling upgrade that fixes it needs nodes that are ready.
+    fn program_error(&self) -> Option<&'static str> {
+        None
+    }
+
     /// When the authority expires that has signed the certificate of a port of its own.
     fn authority_valid_until(&self) -> Option<SystemTime> {
         None

@@ -24,7 +24,7 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 pub(super) struct Demands {
     /// Whether it must be up to date and know of no problem. Otherwise it need only answer from its own state.
     pub(super) is_linearizable: bool,
-    /// Whether it must have free space for puts.
+    /// Whether it must have free space for puts, and no [error in its program](super::Application::program_error).
     pub(super) needs_space: bool,
 }
 
@@ -81,7 +81,9 @@ impl Health {
                 self.has_no_alarm(demands, problem)?;
             }
             let cause = if has_leader { Cause::Other } else { Cause::NoLeader };
-            found.map_err(|why| Unhealthy { cause, why })
+            found.map_err(|why| Unhealthy { cause, why })?;
+            let error = self.findings.application().program_error().filter(|_| demands.needs_space);
+            error.map_or(Ok(()), |why| Err(Unhealthy { cause: Cause::Other, why: why.to_owned() }))
         } else {
             self.has_no_alarm(demands, problem)?;
             self.is_alive().await.map_err(|why| Unhealthy { cause: Cause::Other, why })

@@ -139,6 +139,9 @@ pub trait App: Serialize + DeserializeOwned + Send + Sync + 'static {
 
     /// When [`advance_time`](Self::advance_time) is to be called next, even if no command comes. This is asked after each
     /// batch of entries, so it must be cheap. A deadline that stays in the past costs up to 100 entries a second.
+    ///
+    /// Without [`USES_TIME`](Self::USES_TIME) no deadline is ever met. The first one is then logged as an error, and fails
+    /// `/health` and a [`TestCluster`](crate::testing::TestCluster).
     fn next_deadline(&self) -> Option<Duration> {
         None
     }

@@ -46,6 +46,8 @@ pub(crate) struct Machine<A: Application> {
     snapshots: Arc<()>,
     /// The application after a failure on the loop. To free it may take long, so it goes with the machine.
     failed: Option<A>,
+    /// Whether an application without `USES_TIME` is still asked for its next deadline.
+    probes_deadline: bool,
 }
 
 /// An entry that is to be carried out, without its stamp and its session.
@@ -135,6 +137,7 @@ impl<A: Application> Machine<A> {
             decoded: VecDeque::new(),
             snapshots: Arc::default(),
             failed: None,
+            probes_deadline: true,
         }
     }
 
@@ -144,11 +147,16 @@ impl<A: Application> Machine<A> {
         machine.open(app, None).map(|()| machine)
     }
 
+    pub(crate) fn shared(&self) -> &Shared {
+        &self.shared
+    }
+
     pub(super) fn open(&mut self, mut app: A, marker: Option<Arc<Marker>>) -> Result<(), StartError> {
         if A::IS_ON_DISK {
             self.load(&mut app)?;
         }
         self.marker = marker;
+        self.inspect(Some(&app));
         *self.state.write() = Some(app);
         self.shared.feed.skip_to(self.progress.applied);
         self.publish_time()?;
@@ -202,6 +210,7 @@ impl<A: Application> Machine<A> {
             self.failed = state.take().filter(|_| thread == Thread::Loop);
             return Err(failure);
         }
+        self.inspect(state.as_ref());
         // Otherwise the next transaction would take the lock again before a waiting reader has woken up.
         RwLockWriteGuard::unlock_fair(state);
         if let Some(recorded) = self.recorded.take() {
@@ -262,6 +271,22 @@ impl<A: Application> Machine<A> {
         let records = self.keys.records(&self.progress, self.sessions.take_changed());
         let app = state.as_mut().ok_or(Failure::Gone)?;
         attempt("commit", || app.commit(&records))
+    }
+
+    /// Looks for a mismatch between a new state and this node's program.
+    fn inspect(&mut self, app: Option<&A>) {
+        let Some(app) = app else { return };
+        if !A::USES_TIME && self.probes_deadline {
+            match caught(|| app.next_deadline()) {
+                Ok(Ok(None)) => {}
+                Ok(Ok(Some(_))) => {
+                    self.shared.ignored_deadline.note();
+                    self.probes_deadline = false;
+                }
+                // Without `USES_TIME` the call need not work, so its failure must not stop the node.
+                Ok(Err(_)) | Err(_) => self.probes_deadline = false,
+            }
+        }
     }
 
     /// Tells the agreed time and the next deadline to the rest of the replica, once the time is on.
@@ -472,6 +497,7 @@ impl<A: Application> StateMachine for Machine<A> {
         })?;
         (self.sessions, self.keys, self.durable, self.progress) = (sessions, keys, progress.applied, progress);
         self.shared.readers.renew();
+        self.inspect(self.state.clone().read().as_ref());
         self.publish_time().map_err(RestoreError::Machine)?;
         self.publish(1);
         Ok(())

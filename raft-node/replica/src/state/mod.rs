@@ -5,6 +5,7 @@ pub(crate) mod clock;
 pub(crate) mod events;
 pub(crate) mod feed;
 pub(crate) mod home;
+pub(crate) mod ignored_deadline;
 pub(crate) mod long_work;
 pub(crate) mod quick;
 pub(crate) mod readers;

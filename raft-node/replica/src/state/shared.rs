@@ -13,6 +13,7 @@ use super::clock::Clock;
 use super::events::Events;
 use super::feed::Feed;
 use super::home::{Home, RequiredVersion};
+use super::ignored_deadline::IgnoredDeadline;
 use super::long_work::{LongWork, Work};
 use super::quick::QuickCommands;
 use super::readers::Readers;
@@ -28,6 +29,7 @@ pub(crate) struct Shared {
     pub(crate) required_on_node: Option<RequiredVersion>,
     pub(crate) events: Arc<Events>,
     pub(crate) clock: Clock,
+    pub(crate) ignored_deadline: IgnoredDeadline,
     pub(crate) feed: Feed,
     pub(crate) checksums: Checksums,
     pub(crate) work: LongWork,
@@ -48,6 +50,7 @@ impl Shared {
             required_on_node: None,
             events: Events::new().into(),
             clock: Clock::new(uses_time),
+            ignored_deadline: IgnoredDeadline::default(),
             feed: Feed::default(),
             checksums: Checksums::default(),
             work: LongWork::default(),

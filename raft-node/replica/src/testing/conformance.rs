@@ -14,6 +14,7 @@ use raft_node_api::{Replies, conformance};
 use crate::application::format::{self, Entry};
 use crate::application::stamp;
 use crate::machine::Machine;
+use crate::state::ignored_deadline::IgnoredDeadline;
 use crate::{AppError, DiskApp, OnDisk, Rejected};
 
 /// Checks that a [`DiskApp`] keeps its contract, without a cluster.
@@ -21,7 +22,8 @@ use crate::{AppError, DiskApp, OnDisk, Rejected};
 /// The commands must get the same replies, and lead to the same [checksum](DiskApp::checksum), however they are split into
 /// transactions, after a snapshot is restored, and when the database is closed and opened again. Without a checksum only
 /// the replies are compared. The test cannot see whether `sync` reaches the disk. If the application uses the time, an hour
-/// passes from each command to the next. A [background checksum](DiskApp::background_checksum) must not see later commands.
+/// passes from each command to the next. Otherwise it must have no deadline.
+/// A [background checksum](DiskApp::background_checksum) must not see later commands.
 /// An application that [migrates](DiskApp::MIGRATES) does so only when a command [needs](DiskApp::needs) it, and at the end.
 /// So list the oldest commands first, and they are tested on the oldest state that they may meet.
 ///
@@ -48,11 +50,17 @@ pub fn check_disk_app<D: DiskApp>(open: impl Fn(&Path) -> Result<D, AppError>, c
     }
     require(D::VERSION);
     let open_app = |dir: &Path| open(dir).unwrap_or_else(|error| panic!("the database cannot be opened: {error}"));
+    let ignored_deadlines = Mutex::new(Vec::new());
     let open = |dir: &Path| {
         let app = OnDisk::new(open_app(dir), None);
-        Machine::alone(app).unwrap_or_else(|error| panic!("a node would not start: {error}"))
+        let machine = Machine::alone(app).unwrap_or_else(|error| panic!("a node would not start: {error}"));
+        ignored_deadlines.lock().push(machine.shared().ignored_deadline.clone());
+        machine
     };
     conformance::run_durable(open, &recorder.log.into_inner(), &[""]);
+    if let Some(problem) = ignored_deadlines.into_inner().iter().find_map(IgnoredDeadline::problem) {
+        panic!("{problem}");
+    }
     let dir = tempfile::tempdir().expect("a temporary directory");
     check_views(open_app(dir.path()), commands).unwrap_or_else(|error| panic!("the application has failed: {error}"));
 }

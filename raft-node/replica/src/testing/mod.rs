@@ -47,6 +47,7 @@ use self::clocks::Offsets;
 pub use self::conformance::check_disk_app;
 use self::network::Network;
 pub use self::tested::{TestBuilder, Tested};
+use crate::state::ignored_deadline::IgnoredDeadline;
 use crate::{App, Replica, ReplicaError, VerifyError};
 
 const CLUSTER: &str = "test";
@@ -93,6 +94,9 @@ pub enum TestError {
 /// node. Leaders and members are then those of the home group.
 ///
 /// Dropping the cluster stops the nodes and deletes their data.
+///
+/// # Panics
+/// When it is dropped, if an application without [`USES_TIME`](App::USES_TIME) has had a deadline at any node.
 pub struct TestCluster<A: Tested> {
     builder: Box<dyn Fn(NodeId) -> A::Builder + Send + Sync>,
     authority: CertificateAuthority,
@@ -106,6 +110,8 @@ pub struct TestCluster<A: Tested> {
     nodes: BTreeMap<NodeId, A::Node>,
     network: Network,
     clock_offsets: Offsets,
+    /// One for each start of a node.
+    ignored_deadlines: Vec<IgnoredDeadline>,
     dir: TempDir,
 }
 
@@ -167,6 +173,7 @@ impl<A: Tested> TestCluster<A> {
             nodes: BTreeMap::new(),
             network: Network::new()?,
             clock_offsets: Offsets::default(),
+            ignored_deadlines: Vec::new(),
             dir: tempfile::tempdir()?,
         };
         for id in (1..=nodes).map(NodeId) {
@@ -353,6 +360,8 @@ impl<A: Tested> TestCluster<A> {
         let own = self.authority.issue_node(CLUSTER, id, DEFAULT_VALIDITY)?;
         let tls = TlsIdentity::from_pem(&self.authority.credentials().cert_pem, &own.cert_pem, &own.key_pem);
         let tls = tls.map_err(PkiError::from)?;
+        let ignored_deadline = IgnoredDeadline::default();
+        self.ignored_deadlines.push(ignored_deadline.clone());
         let describe = || {
             let mut builder = (self.builder)(id);
             let (node, replica) = A::settings(&mut builder);
@@ -363,6 +372,7 @@ impl<A: Tested> TestCluster<A> {
                 .extend(self.addresses.clone().into_iter().filter(|(peer, _)| peer.0 <= self.founders || *peer == id));
             node.change_home(|home| home.join(id.0 > self.founders || self.wiped.contains(&id)));
             replica.clock_offset = self.clock_offsets.of(id);
+            replica.ignored_deadline = ignored_deadline.clone();
             builder
         };
         let node = A::start(&describe, repairs).await?;
@@ -391,5 +401,11 @@ impl<A: Tested> Drop for TestCluster<A> {
         };
         // A thread of a runtime may not block on another runtime.
         std::thread::scope(|scope| drop(scope.spawn(wait)));
+        match self.ignored_deadlines.iter().find_map(IgnoredDeadline::problem) {
+            // The test has probably failed for this reason, and a second panic would abort the process.
+            Some(problem) if std::thread::panicking() => eprintln!("{problem}"),
+            Some(problem) => panic!("{problem}"),
+            None => {}
+        }
     }
 }

@@ -19,6 +19,9 @@ use crate::state::feed::Next;
 use crate::state::shared::Shared;
 use crate::testing::check_disk_app;
 
+/// With this note, the next deadline cannot be read.
+const UNREADABLE: u64 = u64::MAX;
+
 /// Alarms and records in one file, which each commit replaces.
 struct AlarmFile<const USES_TIME: bool> {
     path: PathBuf,
@@ -49,7 +52,7 @@ impl<const USES_TIME: bool> DiskApp for AlarmFile<USES_TIME> {
     }
 
     fn apply(&mut self, _: LogIndex, command: Command) -> Result<Duration, AppError> {
-        assert!(!self.alarms.times.is_empty(), "the time was told");
+        assert_eq!(self.alarms.times.is_empty(), !USES_TIME, "the time is told if it is used");
         Ok(self.alarms.apply(command))
     }
 
@@ -59,6 +62,9 @@ impl<const USES_TIME: bool> DiskApp for AlarmFile<USES_TIME> {
     }
 
     fn next_deadline(&self) -> Result<Option<Duration>, AppError> {
+        if self.alarms.notes.contains(&UNREADABLE) {
+            return Err("there is no table of deadlines".into());
+        }
         Ok(self.alarms.next_deadline())
     }
 
@@ -166,4 +172,45 @@ fn a_command_carries_the_events_of_its_time_and_recording_them_changes_no_snapsh
 #[test]
 fn the_conformance_test_tells_the_time() {
     check_disk_app(AlarmFile::<true>::open, &[Command::Set { id: 1, after: HOUR }, Command::Note(1), Command::Note(2)]);
+}
+
+fn apply_unstamped(machine: &mut impl StateMachine<Error = Failure>, command: &Command) {
+    let entry = format::encode(format::COMMAND, command).unwrap();
+    let entries = Segment::pack(machine.applied().next(), Term(1), EntryKind::Command, &[entry]).unwrap();
+    machine.apply(&entries.into(), &mut Replies::new(true)).unwrap();
+}
+
+#[test]
+fn a_deadline_without_the_time_is_noticed_after_a_command_a_start_and_a_restore() {
+    let (dir, other_dir) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let has_noticed = |machine: &Machine<_>| machine.shared().ignored_deadline.problem().is_some();
+    let mut machine = AlarmFile::<false>::machine(dir.path()).unwrap();
+    apply_unstamped(&mut machine, &Command::Note(1));
+    assert!(!has_noticed(&machine));
+    apply_unstamped(&mut machine, &Command::Set { id: 1, after: HOUR });
+    assert!(has_noticed(&machine));
+    assert!(has_noticed(&AlarmFile::<false>::machine(dir.path()).unwrap()));
+
+    let mut restored = AlarmFile::<false>::machine(other_dir.path()).unwrap();
+    assert!(!has_noticed(&restored));
+    copy(&mut machine, &mut restored).unwrap();
+    assert!(has_noticed(&restored));
+}
+
+#[test]
+fn a_deadline_before_the_time_is_on_and_an_unreadable_one_without_the_time_are_no_problem() {
+    let mut upgraded = Machine::alone(Alarms::<true>::default()).unwrap();
+    apply_unstamped(&mut upgraded, &Command::Set { id: 1, after: HOUR });
+    assert_eq!(upgraded.shared().ignored_deadline.problem(), None);
+
+    let dir = tempfile::tempdir().unwrap();
+    let mut older = AlarmFile::<false>::machine(dir.path()).unwrap();
+    apply_unstamped(&mut older, &Command::Note(UNREADABLE));
+    assert_eq!(older.shared().ignored_deadline.problem(), None);
+}
+
+#[test]
+#[should_panic(expected = "does not set `USES_TIME`")]
+fn the_conformance_test_fails_at_a_deadline_without_the_time() {
+    check_disk_app(AlarmFile::<false>::open, &[Command::Note(1), Command::Set { id: 1, after: HOUR }]);
 }

@@ -4,8 +4,9 @@ use std::assert_matches;
 use std::time::Duration;
 
 use raft_core::NodeId;
+use raft_node_replica::testing::TestCluster;
 use raft_node_runtime::StartError;
-use testkit::apps::{Counter, http_get};
+use testkit::apps::{AlarmCommand, Counter, http_get};
 use testkit::files::{flip_a_bit, largest};
 use testkit::{Site, eventually};
 
@@ -56,4 +57,31 @@ async fn the_difference_between_the_agreed_time_and_the_clock_is_a_metric() {
     let seconds = eventually("the metric is there", offset).await;
     assert!(seconds.abs() < 1.0, "{seconds}");
     node.shutdown().await.unwrap();
+}
+
+#[tokio::test]
+async fn a_deadline_without_the_time_fails_health_but_not_the_other_probes() {
+    let site = Site::for_one();
+    let node = site.place(alarms::<false>(), 1, &[1]).metrics(ANY_PORT).start().await.unwrap();
+    let get = async |path| http_get(node.metrics_address().unwrap(), path).await;
+    eventually("it is healthy", async || get("/health").await.contains(" 200 ")).await;
+
+    node.submit(AlarmCommand::Set { id: 1, after: Duration::ZERO }).await.unwrap();
+    eventually("it names the remedy", async || {
+        let response = get("/health").await;
+        (response.contains(" 503 ") && response.contains("USES_TIME")).ok_or(response)
+    })
+    .await;
+    for path in ["/readyz", "/livez", "/health?exclude=NOSPACE", "/health?serializable=true"] {
+        eventually(path, async || get(path).await.contains(" 200 ")).await;
+    }
+    node.shutdown().await.unwrap();
+}
+
+#[tokio::test]
+#[should_panic(expected = "does not set `USES_TIME`")]
+async fn a_deadline_without_the_time_fails_a_test_cluster_even_if_its_node_is_gone() {
+    let mut cluster = TestCluster::start_with(1, |_| alarms::<false>()).await.unwrap();
+    let _ = cluster.leader().await.unwrap().submit(AlarmCommand::Set { id: 1, after: Duration::ZERO }).await;
+    cluster.crash(NodeId(1)).await.unwrap();
 }

@@ -1,14 +1,14 @@
 //! What the port for metrics says of shards.
 
-use testkit::apps::{POISON, http_get};
+use testkit::apps::{AlarmCommand, Alarms, POISON, http_get};
 
 use crate::tests::*;
 
-async fn get(node: &Shards<Counter>, path: &str) -> String {
+async fn get<A: Replicated>(node: &Shards<A>, path: &str) -> String {
     http_get(node.metrics_address().unwrap(), path).await
 }
 
-async fn says(node: &Shards<Counter>, path: &str, words: &[&str]) {
+async fn says<A: Replicated>(node: &Shards<A>, path: &str, words: &[&str]) {
     eventually("the response has the words", async || {
         let response = get(node, path).await;
         words.iter().all(|word| response.contains(word)).ok_or(response)
@@ -67,4 +67,17 @@ async fn a_node_that_is_not_fit_leaves_its_shards_to_other_leaders() {
         // The call keeps the shard awake. A leader that has handed over lately tries again only while it is awake.
         eventually("the fit node leads", async || copy.ready().await == Ok(expected)).await;
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_deadline_without_the_time_in_one_shard_fails_health_and_the_test_cluster() {
+    let builder = |_| Shards::builder(|_| Alarms::<false>::default()).metrics("127.0.0.1:0".parse().unwrap());
+    let cluster = start_with(1, builder).await;
+    let only = node(&cluster, NodeId(1));
+    only.create(SHARD, 1).await.unwrap();
+    says(&only, "/health", &[" 200 "]).await;
+    only.shard(SHARD).submit(AlarmCommand::Set { id: 1, after: Duration::ZERO }).await.unwrap();
+    says(&only, "/health", &[" 503 ", "USES_TIME"]).await;
+    says(&only, "/readyz", &[" 200 "]).await;
+    assert!(std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| drop(cluster))).is_err());
 }
