@@ -13,6 +13,14 @@ impl ShardId {
     /// In a request, this stands for the generation that the shard has now.
     pub const ANY_GENERATION: u32 = u32::MAX;
 
+    /// The shard of a `key` among the shards 0 to `count` − 1: the CRC-32C of its bytes, modulo `count`. This never changes,
+    /// so every version and every language finds the same shard.
+    ///
+    /// For a `count` of 0 the result is `ShardId(u32::MAX)`, which is outside every such range.
+    pub fn for_key(key: impl AsRef<[u8]>, count: u32) -> ShardId {
+        ShardId(crc32c::crc32c(key.as_ref()).checked_rem(count).unwrap_or(u32::MAX))
+    }
+
     /// The Raft group of one generation of the shard. Generations count from 1, and a recovery begins a higher one.
     pub fn group(self, generation: u32) -> GroupId {
         GroupId(u64::from(generation) << 32 | u64::from(self.0))
@@ -39,6 +47,17 @@ impl fmt::Display for ShardId {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    /// Stored keys depend on these values. The first two are published check values of CRC-32C.
+    #[test]
+    fn the_shard_of_a_key_never_changes() {
+        assert_eq!(ShardId::for_key("123456789", u32::MAX), ShardId(0xe306_9283));
+        assert_eq!(ShardId::for_key([0; 32], u32::MAX), ShardId(0x8a91_36aa));
+        for (count, shard) in [(1, 0), (8, 3), (1000, 755), (0, u32::MAX)] {
+            assert_eq!(ShardId::for_key("123456789", count), ShardId(shard), "{count}");
+        }
+        assert_eq!(ShardId::for_key("", 8), ShardId(0));
+    }
 
     #[test]
     fn a_group_names_its_shard_and_generation() {
