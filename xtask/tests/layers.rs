@@ -86,6 +86,7 @@ fn shards_imports_point_one_way() {
         "host",
         "overview",
         "condition",
+        "count",
         "outdated",
         "route",
         "follow",

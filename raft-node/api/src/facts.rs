@@ -19,6 +19,14 @@ pub mod names {
     pub const LAST_TERM: &str = "log.last_term";
     /// In the home group of restored `Shards`: the highest term of a restored shard.
     pub const RESTORED_TERM: &str = "shards.restored_term";
+    /// In the home group of `Shards`: the newest version of the map that the node's library knows.
+    pub const MAP_VERSION: &str = "shards.map_version";
+    /// The version that the map requires.
+    pub const REQUIRED_MAP_VERSION: &str = "shards.required_map_version";
+    /// The number of shards that the node's program sets, if it sets one.
+    pub const SHARD_COUNT: &str = "shards.count";
+    /// The number of shards in the map, once it is stored.
+    pub const STORED_SHARD_COUNT: &str = "shards.stored_count";
     /// The CRL's time of issue, its number, and how many entries it has.
     pub const CRL_VERSION: [&str; 3] = ["crl.issued", "crl.number", "crl.entries"];
     /// Present while the node is not ready only for a reason that the cluster shares.
@@ -80,6 +88,14 @@ pub struct Facts {
     /// The highest term of a shard that was restored from a backup. The home group is new in such a cluster, so its own term
     /// does not show the restore. Version 0.4.0 does not report it.
     pub restored_term: Term,
+    /// In the home group of `Shards`: the newest version of the map that its library knows.
+    pub map_version: u32,
+    /// The version that its map requires.
+    pub required_map_version: u32,
+    /// The number of shards that its program sets.
+    pub shard_count: Option<u32>,
+    /// The number of shards that its map has stored.
+    pub stored_shard_count: Option<u32>,
     /// When its CRL was issued, in seconds since 1970; the CRL's number; and how many entries it has. All are 0 without a
     /// CRL. Version 0.4.0 does not report them.
     pub crl_version: Option<[u64; 3]>,
@@ -137,6 +153,10 @@ impl Facts {
             founding_id: get(names::FOUNDING_ID),
             last_term: Term(get(names::LAST_TERM).unwrap_or(0)),
             restored_term: Term(get(names::RESTORED_TERM).unwrap_or(0)),
+            map_version: get_u32(names::MAP_VERSION).unwrap_or(0),
+            required_map_version: get(names::REQUIRED_MAP_VERSION).unwrap_or(0).try_into().unwrap_or(u32::MAX),
+            shard_count: get_u32(names::SHARD_COUNT),
+            stored_shard_count: get_u32(names::STORED_SHARD_COUNT),
             crl_version: match names::CRL_VERSION.map(get) {
                 [Some(issued_at), Some(number), Some(entries)] => Some([issued_at, number, entries]),
                 _ => None,
@@ -186,6 +206,10 @@ mod tests {
             ("founding.id=7", |facts| facts.founding_id = Some(7)),
             ("log.last_term=3", |facts| facts.last_term = Term(3)),
             ("shards.restored_term=4", |facts| facts.restored_term = Term(4)),
+            ("shards.map_version=1", |facts| facts.map_version = 1),
+            ("shards.required_map_version=1", |facts| facts.required_map_version = 1),
+            ("shards.count=8", |facts| facts.shard_count = Some(8)),
+            ("shards.stored_count=8", |facts| facts.stored_shard_count = Some(8)),
             ("crl.issued=1 crl.number=2 crl.entries=3", |facts| facts.crl_version = Some([1, 2, 3])),
             ("crl.issued=1 crl.number=2", |_| {}),
             ("not_ready.shared=1", |facts| facts.has_shared_problem = true),

@@ -27,6 +27,8 @@ pub struct ReplicaSettings<A> {
     pub kept_change_bytes: usize,
     /// Where the node serves its metrics, if it has the feature `monitoring`.
     pub metrics: Option<SocketAddr>,
+    /// The number of shards that the program sets. Only for a node with shards.
+    pub shard_count: Option<u32>,
     pub(crate) rights: Rights<A>,
     /// By how many nanoseconds the clock of a test cluster's node is ahead of the system's.
     pub(crate) clock_offset: i128,
@@ -39,6 +41,7 @@ impl<A> Default for ReplicaSettings<A> {
             timeout: TIMEOUT,
             kept_change_bytes: 0,
             metrics: None,
+            shard_count: None,
             rights: Rights::default(),
             clock_offset: 0,
             ignored_deadline: IgnoredDeadline::default(),
@@ -80,6 +83,7 @@ impl<A: Replicated> ReplicaSettings<A> {
             timeout: self.timeout,
             kept_change_bytes: 0,
             metrics: self.metrics,
+            shard_count: self.shard_count,
             rights: self.rights.of_home(),
             clock_offset: self.clock_offset,
             ignored_deadline: self.ignored_deadline.clone(),
@@ -90,6 +94,7 @@ impl<A: Replicated> ReplicaSettings<A> {
     pub(crate) fn shared(&self) -> Shared {
         let mut shared = Shared::new(A::VERSION, A::USES_TIME);
         shared.migrates = A::MIGRATES;
+        shared.shard_count = self.shard_count;
         shared.ignored_deadline = self.ignored_deadline.clone();
         shared.checksums.set_mode(Mode::Replaying);
         shared.feed.keep(self.kept_change_bytes);

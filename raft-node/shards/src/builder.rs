@@ -18,7 +18,7 @@ use crate::copies::Copies;
 use crate::follow::Follower;
 use crate::handle::Shards;
 use crate::host::{Host, Open};
-use crate::map::Map;
+use crate::map::{MAX_SHARDS, Map};
 use crate::route;
 use crate::steps::Own;
 
@@ -78,6 +78,20 @@ impl<A: Replicated> ShardsBuilder<A> {
         ShardsBuilder { zone: Some(zone.into()), ..self }
     }
 
+    /// Says that the application spreads its keys over the shards 0 to `count` − 1, as [`ShardId::for_key`] does. `count` is 1
+    /// to 10 000. The shards are still [created](Shards::create) or [restored](Shards::restore) by a call.
+    ///
+    /// The map stores the number as soon as all members set it, and no shard is created at this node before. From then on it
+    /// cannot change: a node with another number, or with none, neither starts nor joins. Clients and backups with another
+    /// number are refused.
+    ///
+    /// A cluster that has shards can adopt the setting in a rolling restart. A node whose number contradicts those shards
+    /// [stops](Shards::stopped) before it serves a call.
+    pub fn shard_count(mut self, count: u32) -> Self {
+        self.replica.shard_count = Some(count);
+        self
+    }
+
     /// Answers [`Shard::query`](crate::Shard::query), for this node's program and for the other nodes. It admits no client.
     pub fn answer_queries(mut self) -> Self
     where
@@ -113,7 +127,8 @@ impl<A: Replicated> ShardsBuilder<A> {
     ///
     /// # Errors
     /// Nothing is left running. The message says what to mend. The node does not start if one of its copies requires a newer
-    /// [version](App::VERSION) of the application, or the agreed time that this program lacks.
+    /// [version](App::VERSION) of the application, or the agreed time that this program lacks, or if the cluster has stored
+    /// another [number of shards](Self::shard_count).
     pub async fn start(self) -> Result<Shards<A>, StartError> {
         Ok(self.launch().await?)
     }
@@ -124,16 +139,20 @@ impl<A: Replicated> ShardsBuilder<A> {
     /// # Errors
     /// As there.
     pub async fn survivor_async(self) -> Result<Survivor, StartError> {
-        Groups::survivor(self.node, &self.replica, Map::default()).await
+        Groups::survivor(self.node, &self.replica, Map::default(), |map| map.shard_count).await
     }
 
     async fn launch(self) -> Result<Shards<A>, StartFailure> {
         if let Some(Err(why)) = self.zone.as_deref().map(MemberInfo::check_name) {
             return Err(StartError::Setting(format!("`zone` {why}")).into());
         }
+        if self.replica.shard_count.is_some_and(|count| !(1..=MAX_SHARDS).contains(&(count as usize))) {
+            return Err(StartError::Setting(format!("`shard_count` must be 1 to {MAX_SHARDS}")).into());
+        }
         let known = watch::Sender::default();
         let candidates = |home| route::candidates(known.subscribe(), home);
-        let (groups, home) = Groups::start(self.node, self.replica, Map::default(), candidates).await?;
+        let (groups, home) =
+            Groups::start(self.node, self.replica, Map::default(), |map| map.shard_count, candidates).await?;
         let host = Arc::new(Host {
             own: Own { id: home.id(), disk: groups.node().disk_id() },
             zone: self.zone,

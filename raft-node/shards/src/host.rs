@@ -81,8 +81,22 @@ impl<A: Replicated> Host<A> {
     }
 
     /// The map with every change that was acknowledged before the call.
+    ///
+    /// The first such map since the start stops the node, if its shards contradict the node's number of shards. Later ones do
+    /// not: one wrong `create`, at a node that sets no number yet, would stop all nodes that do.
     pub(crate) async fn newest_map(&self) -> Result<Arc<Map>, ReplicaError> {
-        self.home.read(|map| self.publish(map, true)).await
+        let confirm = |map: &Map| {
+            let unchecked = self.groups.shard_count().filter(|_| !self.known.borrow().is_confirmed);
+            unchecked.map_or(Ok(()), |count| map.check_count(count)).map(|()| self.publish(map, true))
+        };
+        match self.home.read(confirm).await? {
+            Ok(map) => Ok(map),
+            Err(error) => {
+                let why = format!("{error}. Nothing is lost: start this node with the cluster's number of shards");
+                Groups::<A>::stop_for_setting(&self.home, why.into()).await;
+                Err(ReplicaError::Stopped)
+            }
+        }
     }
 
     /// To be called with the home group's state locked, so that no older map follows a newer one.

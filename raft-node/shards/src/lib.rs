@@ -40,6 +40,7 @@ mod host;
 mod overview;
 
 mod condition;
+mod count;
 mod outdated;
 mod route;
 

@@ -85,9 +85,7 @@ impl<A: Replicated> Host<A> {
         let newest = statuses.iter().max_by_key(|status| status.applied_index)?;
         let mut targets = statuses.iter().filter(|status| entry.wanted.contains(&status.node));
         targets.find_map(|target| match judge(target, Known::from_status(newest, target.node)) {
-            Err(obstacle @ (Obstacle::TooOld { .. } | Obstacle::WithoutTime)) => {
-                Some(Outdated { shard, node: target.node, obstacle })
-            }
+            Err(obstacle) if obstacle.is_in_program() => Some(Outdated { shard, node: target.node, obstacle }),
             _ => None,
         })
     }

@@ -15,6 +15,8 @@ pub struct Placement {
     pub nodes: BTreeMap<NodeId, NodePlacement>,
     /// The shards that were created, and not deleted.
     pub shards: BTreeMap<ShardId, ShardPlacement>,
+    /// The number of shards, if the application [sets one](crate::ShardsBuilder::shard_count) and the map has stored it.
+    pub shard_count: Option<u32>,
 }
 
 /// A node in a [`Placement`].
@@ -58,6 +60,7 @@ impl Placement {
         Placement {
             nodes: map.nodes.iter().map(|(id, entry)| (*id, NodePlacement::of(entry))).collect(),
             shards: map.shards.iter().map(|(id, entry)| (*id, ShardPlacement::of(entry))).collect(),
+            shard_count: map.shard_count,
         }
     }
 }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use raft_core::{GroupId, NodeId};
 use raft_node_api::ShardId;
-use raft_node_replica::{App, ReplicaError, Replicated};
+use raft_node_replica::{ReplicaError, Replicated};
 use raft_node_runtime::cluster::status::shards::{MAX_PROBLEMS, Problem, Report, ShardGroup};
 use raft_node_runtime::cluster::trouble::Trouble;
 
@@ -16,10 +16,6 @@ use crate::troubles::Findings;
 
 /// Most characters in the text of one problem.
 const MAX_TEXT: usize = 400;
-
-// The status of the home group shows the version of the shards' application. A map that has a version of its own needs
-// another counter, by which its commands are held back.
-const _: () = assert!(<Map as App>::VERSION == 0);
 
 /// Has the home group answer clients from the map and the `findings`.
 pub(crate) fn serve<A: Replicated>(host: &Arc<Host<A>>, findings: Arc<Mutex<Findings>>) {

@@ -57,6 +57,7 @@ impl<A: Replicated> Shard<A> {
             }
         }
         self.check_running()?;
+        self.host.confirm_shard_count().await?;
         // Boxed, so that the usual future stays small.
         let encoded = wire::encode_command(&command)?;
         wire::decode_reply(&Box::pin(self.remote().submit(&encoded)).await?)
@@ -98,6 +99,7 @@ impl<A: Replicated> Shard<A> {
             }
         }
         self.check_running()?;
+        self.host.confirm_shard_count().await?;
         let encoded = wire::encode_query(&query)?;
         wire::decode_answer(&Box::pin(self.remote().query(encoded.into())).await?)
     }

@@ -245,7 +245,7 @@ fn refusal(id: NodeId, found: Option<&NodeStatus>, newest: &NodeStatus) -> Optio
                 member.role
             )
         }
-        (Some(Err(obstacle @ (Obstacle::TooOld { .. } | Obstacle::WithoutTime))), _) => format!("node {id} {obstacle}"),
+        (Some(Err(obstacle)), _) if obstacle.is_in_program() => format!("node {id} {obstacle}"),
         (Some(Err(obstacle)), _) => {
             format!("node {id} {obstacle}: move its data directory aside, and start it again with --join")
         }

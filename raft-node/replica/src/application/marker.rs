@@ -20,6 +20,8 @@ struct Content {
     required_version_with_time: Option<u32>,
     /// The required version, in the directory of a node with shards. It keeps older libraries out in the same way.
     map_version: Option<u32>,
+    /// The number of shards, once the map has stored it.
+    shard_count: Option<u32>,
 }
 
 /// What runs in a directory. Each would stop at the commands of the other, or add its own to their log.
@@ -83,13 +85,14 @@ pub(crate) fn required_by_copies(dir: &Path) -> io::Result<Required> {
 pub(crate) struct Required {
     pub(crate) version: u32,
     pub(crate) time: bool,
+    pub(crate) shard_count: Option<u32>,
 }
 
 impl From<Content> for Required {
     fn from(content: Content) -> Self {
         let with_time = content.required_version_with_time;
         let version = content.map_version.or(with_time).unwrap_or(content.required_version);
-        Required { version, time: with_time.is_some() }
+        Required { version, time: with_time.is_some(), shard_count: content.shard_count }
     }
 }
 
@@ -115,12 +118,20 @@ impl Marker {
         self.written.lock().unwrap_or_default().time
     }
 
+    pub(crate) fn shard_count(&self) -> Option<u32> {
+        self.written.lock().unwrap_or_default().shard_count
+    }
+
     pub(crate) fn raise(&self, version: u32) {
         self.update(|required| required.version = required.version.max(version));
     }
 
     pub(crate) fn require_time(&self) {
         self.update(|required| required.time = true);
+    }
+
+    pub(crate) fn require_shard_count(&self, count: u32) {
+        self.update(|required| required.shard_count = Some(count));
     }
 
     /// Writes the file, unless it says the same already. The node can do without, so a failure is only logged.
@@ -136,10 +147,11 @@ impl Marker {
         }
     }
 
-    fn write(&self, Required { version, time }: Required) -> io::Result<()> {
+    fn write(&self, Required { version, time, shard_count }: Required) -> io::Result<()> {
         let name = if self.owner == Owner::Shards { "`Shards`" } else { "a `Replica`" };
         let keys = if self.owner == Owner::Shards {
-            format!("required_version = {}\nmap_version = {version}", u32::MAX)
+            let count = shard_count.map_or_default(|count| format!("\nshard_count = {count}"));
+            format!("required_version = {}\nmap_version = {version}{count}", u32::MAX)
         } else if time {
             format!("required_version = {}\nrequired_version_with_time = {version}", u32::MAX)
         } else {
@@ -174,6 +186,19 @@ mod tests {
         Marker::read(dir.path(), Owner::Shards).unwrap().raise(0);
         assert_eq!(read(dir.path()).unwrap().unwrap().required_version, u32::MAX);
         assert_eq!(Marker::read(dir.path(), Owner::Shards).unwrap().required_version(), 0);
+    }
+
+    #[test]
+    fn the_number_of_shards_is_written_only_once_it_is_stored() {
+        let dir = tempfile::tempdir().unwrap();
+        let text = || fs::read_to_string(dir.path().join(REPLICA)).unwrap();
+        let marker = Marker::read(dir.path(), Owner::Shards).unwrap();
+        marker.raise(0);
+        assert!(text().ends_with("\nrequired_version = 4294967295\nmap_version = 0\n"));
+        marker.require_shard_count(8);
+        marker.raise(1);
+        assert!(text().ends_with("\nrequired_version = 4294967295\nmap_version = 1\nshard_count = 8\n"));
+        assert_eq!(Marker::read(dir.path(), Owner::Shards).unwrap().shard_count(), Some(8));
     }
 
     #[test]

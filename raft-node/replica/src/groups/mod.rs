@@ -15,11 +15,12 @@ use std::{fmt, io};
 
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
-use raft_core::{GroupId, Term};
+use raft_core::{GroupId, NodeId, Term};
 use raft_node_api::StateMachine;
+use raft_node_api::facts::Facts;
 use raft_node_api::protocol::{Request, Response};
 use raft_node_client::Candidates;
-use raft_node_runtime::cluster::route::Router;
+use raft_node_runtime::cluster::route::{Repeat, Router};
 use raft_node_runtime::cluster::status::shards::Report;
 use raft_node_runtime::cluster::trouble::FailureKind;
 use raft_node_runtime::{Fatal, GroupError, GroupOptions, Node, NodeSettings, Raft, StartError, Survivor};
@@ -27,15 +28,16 @@ use tokio::sync::{Semaphore, oneshot, watch};
 
 use self::folder::Folder;
 use crate::application::app::App;
+use crate::application::disk::AppError;
 use crate::application::marker::Owner;
 use crate::application::replicated::{Replicated, State};
 use crate::error::ReplicaError;
 use crate::handle::{Member, Replica};
 pub use crate::machine::opener::Opener;
 use crate::machine::opener::blocking;
-use crate::machine::{Failure, Machine};
+use crate::machine::{Failure, Machine, ShardCountOf};
 pub use crate::peers::remote_group::RemoteGroup;
-use crate::peers::{route, timekeeper};
+use crate::peers::{route, timekeeper, versions};
 pub use crate::settings::ReplicaSettings;
 pub use crate::start::StartFailure;
 use crate::start::{HomeGroup, identify};
@@ -90,6 +92,7 @@ impl<A: Replicated> Groups<A> {
     /// Starts a node whose home group runs `home`, and whose other groups get these `settings`. Returns the home group, too.
     ///
     /// `candidates` gets the home group, and makes what names the nodes to ask for a group that has no copy here.
+    /// `shard_count_of` reads the number of shards that the home group has stored. The node stops if the `settings` differ.
     ///
     /// # Errors
     /// Nothing is left running.
@@ -97,6 +100,7 @@ impl<A: Replicated> Groups<A> {
         mut node: NodeSettings,
         settings: ReplicaSettings<A>,
         home: H,
+        shard_count_of: ShardCountOf<H>,
         candidates: impl FnOnce(Raft) -> Candidates,
     ) -> Result<(Self, Replica<H>), StartFailure> {
         node.has_other_groups = true;
@@ -104,7 +108,7 @@ impl<A: Replicated> Groups<A> {
         identify(&mut node)?;
         let dir = node.data_dir()?.to_owned();
         let options = Box::new(node.options_as_at_home()?);
-        let replica = Self::home_group(&settings, home).start(node).await?;
+        let replica = Self::home_group(&settings, home, shard_count_of).start(node).await?;
         let home = replica.member.clone();
         let node = home.home_of.as_ref().ok_or(StartError::Died)?.node.clone();
         if A::USES_TIME {
@@ -132,18 +136,19 @@ impl<A: Replicated> Groups<A> {
     ///
     /// # Errors
     /// As there.
-    pub async fn survivor(
+    pub async fn survivor<H: App>(
         node: NodeSettings,
         settings: &ReplicaSettings<A>,
-        home: impl App,
+        home: H,
+        shard_count_of: ShardCountOf<H>,
     ) -> Result<Survivor, StartError> {
-        let home = Self::home_group(settings, home);
+        let home = Self::home_group(settings, home, shard_count_of);
         blocking(|| home.survivor(node)).await
     }
 
-    fn home_group<H: App>(settings: &ReplicaSettings<A>, home: H) -> HomeGroup<H> {
+    fn home_group<H: App>(settings: &ReplicaSettings<A>, home: H, shard_count_of: ShardCountOf<H>) -> HomeGroup<H> {
         let shards = Home::new(A::VERSION);
-        let opener = Opener::in_memory(|| home).beside_copies_of::<A>(shards.required_version.clone());
+        let opener = Opener::in_memory(|| home).beside_copies_of::<A>(shards.required_version.clone(), shard_count_of);
         HomeGroup { settings: settings.of_home(), opener, shards: Some(shards) }
     }
 
@@ -200,6 +205,30 @@ impl<A: Replicated> Groups<A> {
         if let Some(home) = self.0.home.shared.home.as_ref() {
             home.reporter.get_or_init(|| Box::new(report));
         }
+    }
+
+    /// The number of shards that this node's program sets.
+    pub fn shard_count(&self) -> Option<u32> {
+        self.0.settings.shard_count
+    }
+
+    /// The same, once the cluster has stored it. The data directory tells that even while the node has no map.
+    pub fn stored_shard_count(&self) -> Option<u32> {
+        self.0.home.shared.stored_shard_count.get().copied()
+    }
+
+    /// What each member of the home group says of itself, or why that is not known.
+    ///
+    /// # Errors
+    /// The home group has no leader.
+    pub async fn facts_of_members(&self) -> Result<BTreeMap<NodeId, Result<Facts, String>>, ReplicaError> {
+        versions::facts_of_members(self.home_router().begin(Repeat::Harmless), &self.0.home.shared).await
+    }
+
+    /// Stops the node of this `home` group, because one of its settings cannot work. [`Replica::stopped`] returns the `error`.
+    pub async fn stop_for_setting<H: App>(home: &Replica<H>, error: AppError) {
+        // It fails, since the group stops.
+        let _ = home.raft().upkeep(|_: &mut Machine<H>| Err::<(), _>(Failure::Setting(error))).await;
     }
 
     /// Options with the builder's snapshot policy and its settings of the protocol.

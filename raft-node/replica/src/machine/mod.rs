@@ -29,6 +29,9 @@ use crate::state::long_work::Work;
 use crate::state::quick::Thread;
 use crate::state::shared::Shared;
 
+/// Reads the number of shards that the state of a home group has stored.
+pub(crate) type ShardCountOf<A> = fn(&A) -> Option<u32>;
+
 pub(crate) struct Machine<A: Application> {
     state: State<A>,
     sessions: Sessions<Vec<u8>>,
@@ -48,6 +51,7 @@ pub(crate) struct Machine<A: Application> {
     failed: Option<A>,
     /// Whether an application without `USES_TIME` is still asked for its next deadline.
     probes_deadline: bool,
+    shard_count_of: ShardCountOf<A>,
 }
 
 /// An entry that is to be carried out, without its stamp and its session.
@@ -81,6 +85,13 @@ pub(crate) enum Failure {
          whose application sets `USES_TIME`"
     )]
     WithoutTime,
+    #[error(
+        "the cluster has {0} shards, but this program sets another number, or none. Nothing is lost: start this node with \
+         `shard_count({0})`"
+    )]
+    OtherShardCount(u32),
+    #[error(transparent)]
+    Setting(AppError),
     #[error(
         "the application has failed to {action}: {why}. Nothing is lost: mend the cause and start the node again, and \
          it goes on from the last commit"
@@ -138,6 +149,7 @@ impl<A: Application> Machine<A> {
             snapshots: Arc::default(),
             failed: None,
             probes_deadline: true,
+            shard_count_of: |_| None,
         }
     }
 
@@ -156,7 +168,7 @@ impl<A: Application> Machine<A> {
             self.load(&mut app)?;
         }
         self.marker = marker;
-        self.inspect(Some(&app));
+        self.inspect(Some(&app))?;
         *self.state.write() = Some(app);
         self.shared.feed.skip_to(self.progress.applied);
         self.publish_time()?;
@@ -206,11 +218,11 @@ impl<A: Application> Machine<A> {
         thread: Thread,
     ) -> Result<(), Failure> {
         self.recorded = self.shared.feed.begin(entries.last_index().unwrap_or_default());
-        if let Err(failure) = self.apply_to(&mut state, entries, replies, thread) {
+        let applied = self.apply_to(&mut state, entries, replies, thread);
+        if let Err(failure) = applied.and_then(|()| self.inspect(state.as_ref())) {
             self.failed = state.take().filter(|_| thread == Thread::Loop);
             return Err(failure);
         }
-        self.inspect(state.as_ref());
         // Otherwise the next transaction would take the lock again before a waiting reader has woken up.
         RwLockWriteGuard::unlock_fair(state);
         if let Some(recorded) = self.recorded.take() {
@@ -274,8 +286,8 @@ impl<A: Application> Machine<A> {
     }
 
     /// Looks for a mismatch between a new state and this node's program.
-    fn inspect(&mut self, app: Option<&A>) {
-        let Some(app) = app else { return };
+    fn inspect(&mut self, app: Option<&A>) -> Result<(), Failure> {
+        let app = app.ok_or(Failure::Gone)?;
         if !A::USES_TIME && self.probes_deadline {
             match caught(|| app.next_deadline()) {
                 Ok(Ok(None)) => {}
@@ -287,6 +299,17 @@ impl<A: Application> Machine<A> {
                 Ok(Err(_)) | Err(_) => self.probes_deadline = false,
             }
         }
+        (self.shard_count_of)(app).map_or(Ok(()), |stored| self.require_shard_count(stored))
+    }
+
+    /// Refuses a program that does not set the `stored` number of shards, now and at later starts.
+    fn require_shard_count(&self, stored: u32) -> Result<(), Failure> {
+        if let Some(marker) = &self.marker {
+            marker.require_shard_count(stored);
+        }
+        (self.shared.shard_count == Some(stored)).ok_or(Failure::OtherShardCount(stored))?;
+        self.shared.stored_shard_count.get_or_init(|| stored);
+        Ok(())
     }
 
     /// Tells the agreed time and the next deadline to the rest of the replica, once the time is on.
@@ -497,7 +520,7 @@ impl<A: Application> StateMachine for Machine<A> {
         })?;
         (self.sessions, self.keys, self.durable, self.progress) = (sessions, keys, progress.applied, progress);
         self.shared.readers.renew();
-        self.inspect(self.state.clone().read().as_ref());
+        self.inspect(self.state.clone().read().as_ref()).map_err(RestoreError::Machine)?;
         self.publish_time().map_err(RestoreError::Machine)?;
         self.publish(1);
         Ok(())

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use raft_node_runtime::{StartError, layout, prepare_data_dir};
 
-use super::{Failure, Machine, check_time, check_version};
+use super::{Failure, Machine, ShardCountOf, check_time, check_version};
 use crate::application::app::App;
 use crate::application::disk::{AppError, DiskApp, FolderLock, OnDisk};
 use crate::application::marker::{Marker, Owner, required_by_copies};
@@ -19,19 +19,28 @@ use crate::state::readers::joined;
 type Open<A> = Box<dyn FnOnce(&Path) -> Result<A, StartError> + Send>;
 
 /// Makes the application of one replica.
-pub struct Opener<A>(Open<A>);
+pub struct Opener<A> {
+    open: Open<A>,
+    shard_count_of: ShardCountOf<A>,
+}
+
+impl<A> Opener<A> {
+    fn new(open: Open<A>) -> Self {
+        Opener { open, shard_count_of: |_| None }
+    }
+}
 
 impl<A: App> Opener<A> {
     /// `make` returns the state before the first command.
     pub fn in_memory(make: impl FnOnce() -> A + Send + 'static) -> Self {
-        Opener(Box::new(|_| Ok(make())))
+        Opener::new(Box::new(|_| Ok(make())))
     }
 }
 
 impl<D: DiskApp> Opener<OnDisk<D>> {
     /// `open` gets the folder `state` in the replica's directory: see [`Replica::on_disk`](crate::Replica::on_disk).
     pub fn on_disk(open: impl FnOnce(&Path) -> Result<D, AppError> + Send + 'static) -> Self {
-        Opener(Box::new(|dir| {
+        Opener::new(Box::new(|dir| {
             prepare_data_dir(dir)?;
             let folder = dir.join(layout::STATE);
             let created = fs::create_dir_all(&folder).and_then(|()| File::open(dir)?.sync_all());
@@ -46,20 +55,25 @@ impl<D: DiskApp> Opener<OnDisk<D>> {
 impl<A: Replicated> Opener<A> {
     /// The same for a home group, which is not opened if the application `S` is too old for a copy in its directory. What
     /// the copies require is noted in `required`.
-    pub(crate) fn beside_copies_of<S: Replicated>(self, required: RequiredVersion) -> Self {
-        Opener(Box::new(move |dir| {
+    pub(crate) fn beside_copies_of<S: Replicated>(
+        self,
+        required: RequiredVersion,
+        shard_count_of: ShardCountOf<A>,
+    ) -> Self {
+        let open: Open<A> = Box::new(move |dir| {
             let by_copies = required_by_copies(dir).map_err(|source| StartError::data_dir(dir, source))?;
             check_time::<S>(by_copies.time)?;
             check_version::<S>(by_copies.version)?;
             required.raise(by_copies.version);
-            (self.0)(dir)
-        }))
+            (self.open)(dir)
+        });
+        Opener { open, shard_count_of }
     }
 
     /// The same, but a panic of the application becomes an error.
     pub(crate) fn catching_panics(self) -> Self {
         let failure = |text| Failure::of("open", &format!("it has panicked: {text}").into());
-        Opener(Box::new(move |dir| caught(|| (self.0)(dir)).map_err(failure)?))
+        Opener { open: Box::new(move |dir| caught(|| (self.open)(dir)).map_err(failure)?), ..self }
     }
 
     /// Puts the application into the `machine`, unless the directory has another owner, or the program is too old for
@@ -73,7 +87,9 @@ impl<A: Replicated> Opener<A> {
         let marker = Arc::new(Marker::read(dir, owner)?);
         check_time::<A>(marker.requires_time())?;
         check_version::<A>(marker.required_version())?;
-        machine.open((self.0)(dir)?, Some(marker.clone()))?;
+        marker.shard_count().map_or(Ok(()), |stored| machine.require_shard_count(stored))?;
+        machine.shard_count_of = self.shard_count_of;
+        machine.open((self.open)(dir)?, Some(marker.clone()))?;
         Ok((machine, marker))
     }
 }

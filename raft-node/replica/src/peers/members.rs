@@ -71,9 +71,10 @@ pub(crate) async fn add(
         verdict => verdict,
     };
     let verdict = verdict.map_err(|obstacle| {
-        ReplicaError::Refused(match obstacle {
-            Obstacle::TooOld { .. } | Obstacle::WithoutTime => format!("node {id} {obstacle}"),
-            _ => format!("node {id} {obstacle}: move its data directory aside, and start it with `join(true)`"),
+        ReplicaError::Refused(if obstacle.is_in_program() {
+            format!("node {id} {obstacle}")
+        } else {
+            format!("node {id} {obstacle}: move its data directory aside, and start it with `join(true)`")
         })
     })?;
     let members = Member::all_of(&own.membership);
@@ -117,9 +118,19 @@ pub(crate) async fn add(
 fn known(router: &Router, shared: &Shared, own: &Status, id: NodeId) -> Known {
     let identity = own.membership.contains(id).then(|| own.membership.identity(id));
     let founding_id = router.raft.foundings().own().borrow().id().map(|id| id.0.get());
-    let required_version = shared.events.required_version();
-    let requires_time = shared.clock.is_on();
-    Known { term: own.current_term, leader: own.leader, identity, required_version, requires_time, founding_id }
+    // The state of a home group is the map. Each shard checks the application's version when it adds a copy.
+    let required = shared.events.required_version();
+    let is_home = shared.home.is_some();
+    Known {
+        term: own.current_term,
+        leader: own.leader,
+        identity,
+        required_version: if is_home { 0 } else { required },
+        requires_time: shared.clock.is_on(),
+        required_map_version: if is_home { required } else { 0 },
+        shard_count: shared.stored_shard_count.get().copied(),
+        founding_id,
+    }
 }
 
 pub(crate) async fn update_address(
@@ -134,7 +145,13 @@ pub(crate) async fn update_address(
     let member = member.ok_or_else(|| ReplicaError::Refused(Conflict::NoMember(id).to_string()))?;
     let found = Newcomer::new(router, id, &address)?.status().await?;
     // The node is a member already, so the version of its program does not matter here.
-    let known = Known { required_version: 0, requires_time: false, ..known(router, shared, &own, id) };
+    let known = Known {
+        required_version: 0,
+        requires_time: false,
+        required_map_version: 0,
+        shard_count: None,
+        ..known(router, shared, &own, id)
+    };
     if judge(&found, known) != Ok(Verdict::Member) {
         return Err(ReplicaError::Refused(format!(
             "the node at {address} has another data directory than member {id}; if that is lost, call `replace_member`"

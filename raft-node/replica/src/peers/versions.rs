@@ -104,12 +104,23 @@ pub(crate) async fn oldest(attempts: Attempts<'_>, shared: &Shared) -> Result<u3
     Ok(versions.into_values().map(Result::unwrap_or_default).min().unwrap_or(0))
 }
 
+/// In the home group of a node with shards, these are the versions of the map.
 async fn survey(attempts: Attempts<'_>, shared: &Shared) -> Result<Versions, ReplicaError> {
+    let version = |facts: Facts| if shared.home.is_some() { facts.map_version } else { facts.app_version.unwrap_or(0) };
+    let members = facts_of_members(attempts, shared).await?;
+    Ok(members.into_iter().map(|(member, facts)| (member, facts.map(version))).collect())
+}
+
+/// What each present member says of itself, or why that is not known.
+pub(crate) async fn facts_of_members(
+    attempts: Attempts<'_>,
+    shared: &Shared,
+) -> Result<BTreeMap<NodeId, Result<Facts, String>>, ReplicaError> {
     let router = attempts.router;
     let members = settled(attempts).await?.membership;
     let ask = async |member| {
         let status = status_of(router, shared, &members, member).await;
-        (member, status.map(|status| Facts::of(&status).app_version.unwrap_or(0)))
+        (member, status.map(|status| Facts::of(&status)))
     };
     Ok(join_all(members.members().into_iter().map(ask)).await.into_iter().collect())
 }

@@ -1,11 +1,12 @@
 //! What the state machine tells the rest of a replica.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 
 use raft_node_api::facts::names::{
-    APP_REQUIRED_VERSION, APP_REQUIRES_TIME, APP_RESTORING, APP_USES_TIME, APP_VERSION, OWN_ADDRESS, RESTORED_TERM,
+    APP_REQUIRED_VERSION, APP_REQUIRES_TIME, APP_RESTORING, APP_USES_TIME, APP_VERSION, MAP_VERSION, OWN_ADDRESS,
+    REQUIRED_MAP_VERSION, RESTORED_TERM, SHARD_COUNT, STORED_SHARD_COUNT,
 };
 
 use super::checksums::Checksums;
@@ -27,6 +28,10 @@ pub(crate) struct Shared {
     pub(crate) home: Option<Home>,
     /// Only in the copy of a shard: where it notes what it requires, for the status of its node.
     pub(crate) required_on_node: Option<RequiredVersion>,
+    /// The number of shards that this node's program sets.
+    pub(crate) shard_count: Option<u32>,
+    /// Only in a home group: the number of shards, once the map has stored it. It equals `shard_count`.
+    pub(crate) stored_shard_count: OnceLock<u32>,
     pub(crate) events: Arc<Events>,
     pub(crate) clock: Clock,
     pub(crate) ignored_deadline: IgnoredDeadline,
@@ -48,6 +53,8 @@ impl Shared {
             migrates: false,
             home: None,
             required_on_node: None,
+            shard_count: None,
+            stored_shard_count: OnceLock::new(),
             events: Events::new().into(),
             clock: Clock::new(uses_time),
             ignored_deadline: IgnoredDeadline::default(),
@@ -84,6 +91,12 @@ impl Shared {
         let version = home.map_or(self.version, |home| home.version);
         let required = home.map_or_else(|| self.events.required_version(), |home| home.required_version.get());
         let mut counters = vec![(APP_VERSION, version.into()), (APP_REQUIRED_VERSION, required.into())];
+        if home.is_some() {
+            counters.push((MAP_VERSION, self.version.into()));
+            counters.push((REQUIRED_MAP_VERSION, self.events.required_version().into()));
+            counters.extend(self.shard_count.map(|count| (SHARD_COUNT, count.into())));
+            counters.extend(self.stored_shard_count.get().map(|count| (STORED_SHARD_COUNT, (*count).into())));
+        }
         if self.clock.is_used {
             counters.extend([(APP_USES_TIME, 1), (APP_REQUIRES_TIME, self.clock.is_on().into())]);
         }

@@ -50,7 +50,7 @@ impl<H: App, A: App> Tested for WithGroups<H, A> {
     fn start(builder: &(dyn Fn() -> Self::Builder + Sync), _: bool) -> BoxFuture<'_, Result<Self::Node, StartError>> {
         let GroupsBuilder { node, replica, home } = builder();
         Box::pin(async {
-            let (groups, home) = Groups::start(node, replica, home, |_| Arc::new(|_| Vec::new())).await?;
+            let (groups, home) = Groups::start(node, replica, home, |_| None, |_| Arc::new(|_| Vec::new())).await?;
             Ok(Arc::new(GroupsNode { home, groups, copies: Mutex::default() }))
         })
     }

@@ -17,6 +17,10 @@ pub struct Known {
     pub required_version: u32,
     /// Whether the agreed time of a `Replica` is on.
     pub requires_time: bool,
+    /// The version that the map of `Shards` requires.
+    pub required_map_version: u32,
+    /// The number of shards that the map has stored.
+    pub shard_count: Option<u32>,
     pub founding_id: Option<u64>,
 }
 
@@ -31,6 +35,8 @@ impl Known {
             identity,
             required_version: facts.required_version,
             requires_time: facts.requires_time,
+            required_map_version: facts.required_map_version,
+            shard_count: facts.stored_shard_count,
             founding_id: facts.founding_id,
         }
     }
@@ -65,6 +71,19 @@ pub enum Obstacle {
     /// It would stop at the first entry with the time.
     #[error("runs a program that does not use the agreed time, which the cluster requires")]
     WithoutTime,
+    /// It would stop at the entry that requires the version of the map.
+    #[error("runs a version of the library that is too old for the cluster's map of shards")]
+    OldLibrary,
+    /// It would look for keys in the wrong shards.
+    #[error("runs a program that does not set `shard_count({0})`, which is the cluster's number of shards")]
+    OtherShardCount(u32),
+}
+
+impl Obstacle {
+    /// Whether the node needs another program. Otherwise it needs an empty data directory.
+    pub fn is_in_program(self) -> bool {
+        matches!(self, Self::TooOld { .. } | Self::WithoutTime | Self::OldLibrary | Self::OtherShardCount(_))
+    }
 }
 
 /// Judges the node that has answered with the status `found`.
@@ -77,6 +96,10 @@ pub fn judge(found: &NodeStatus, known: Known) -> Result<Verdict, Obstacle> {
         Err(Obstacle::TooOld { version, required: known.required_version })
     } else if known.requires_time && !facts.uses_time {
         Err(Obstacle::WithoutTime)
+    } else if facts.map_version < known.required_map_version {
+        Err(Obstacle::OldLibrary)
+    } else if let Some(count) = known.shard_count.filter(|count| facts.shard_count != Some(*count)) {
+        Err(Obstacle::OtherShardCount(count))
     } else if has_the_identity && !has_other_founding && (found.identity != 0 || takes_part(found, known)) {
         Ok(Verdict::Member)
     } else if has_log_from_before_recovery(found, known) {
@@ -112,7 +135,8 @@ fn takes_part(found: &NodeStatus, known: Known) -> bool {
 #[cfg(test)]
 mod tests {
     use raft_node_api::facts::names::{
-        APP_REQUIRED_VERSION, APP_REQUIRES_TIME, APP_USES_TIME, APP_VERSION, FOUNDING_ID,
+        APP_REQUIRED_VERSION, APP_REQUIRES_TIME, APP_USES_TIME, APP_VERSION, FOUNDING_ID, MAP_VERSION,
+        REQUIRED_MAP_VERSION, SHARD_COUNT, STORED_SHARD_COUNT,
     };
     use raft_node_api::protocol::Member;
 
@@ -125,6 +149,8 @@ mod tests {
             identity,
             required_version: 0,
             requires_time: false,
+            required_map_version: 0,
+            shard_count: None,
             founding_id: Some(5),
         }
     }
@@ -163,6 +189,19 @@ mod tests {
         let known = Known::from_status(&with(APP_REQUIRES_TIME, NodeStatus::default()), NodeId(4));
         assert_eq!(judge(&node(7, &[]), known), Err(Obstacle::WithoutTime));
         assert_eq!(judge(&with(APP_USES_TIME, node(7, &[])), known), Ok(Verdict::New));
+    }
+
+    #[test]
+    fn a_program_must_know_the_map_and_set_its_number_of_shards() {
+        let with = |counters: &[(&str, u64)]| NodeStatus {
+            metrics: counters.iter().map(|(name, value)| ((*name).to_owned(), *value)).collect(),
+            ..node(7, &[])
+        };
+        let known = Known::from_status(&with(&[(REQUIRED_MAP_VERSION, 1), (STORED_SHARD_COUNT, 8)]), NodeId(4));
+        assert_eq!(judge(&with(&[]), known), Err(Obstacle::OldLibrary));
+        assert_eq!(judge(&with(&[(MAP_VERSION, 1)]), known), Err(Obstacle::OtherShardCount(8)));
+        assert_eq!(judge(&with(&[(MAP_VERSION, 1), (SHARD_COUNT, 9)]), known), Err(Obstacle::OtherShardCount(8)));
+        assert_eq!(judge(&with(&[(MAP_VERSION, 1), (SHARD_COUNT, 8)]), known), Ok(Verdict::New));
     }
 
     #[test]

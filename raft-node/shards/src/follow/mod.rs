@@ -84,6 +84,7 @@ impl<A: Replicated> Follower<A> {
         host.spawn(superseded::watch(follower.clone()));
         host.spawn(take_over_maps(host.clone()));
         host.spawn(confirm(host.clone()));
+        host.spawn(store_shard_count(host.clone()));
         host.spawn(nodes::register(host.clone()));
         let planning = host.clone();
         host.spawn(host.home.clone().while_leading(move |leadership| nodes::plan(planning.clone(), leadership)));
@@ -186,5 +187,13 @@ async fn confirm<A: Replicated>(host: Arc<Host<A>>) {
         retry.after("get the newest map, without which this node opens no copy of a shard,", None, &error);
         // The call itself has waited for a leader, unless the node has stopped.
         sleep(raft_node_runtime::cluster::route::LONGEST_PAUSE).await;
+    }
+}
+
+/// Tries until the number of shards is stored. In a rolling restart, the last node succeeds at once.
+async fn store_shard_count<A: Replicated>(host: Arc<Host<A>>) {
+    let mut retry = Retry::default();
+    while let Err(error) = host.store_shard_count().await {
+        sleep(retry.after("store the number of shards", None, &error)).await;
     }
 }

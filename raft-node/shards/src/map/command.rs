@@ -79,6 +79,10 @@ pub enum Command {
         disk: u64,
         wanted: Vec<NodeId>,
     },
+    /// Stores the number of shards. It needs version 1.
+    StoreShardCount {
+        count: u32,
+    },
 }
 
 impl Command {
@@ -123,6 +127,14 @@ pub enum MapError {
     NotLost(NodeId),
     #[error("the map is full: it holds {MAX_NODES} nodes, {MAX_SHARDS} shards, and {MAX_IDS} ids with deleted ones")]
     Full,
+    #[error("the cluster has {stored} shards, and that number cannot change")]
+    OtherCount { stored: u32 },
+    #[error("shard {shard} is outside `shard_count({count})`, which allows only lower ids")]
+    OutOfRange { shard: ShardId, count: u32 },
+    #[error(
+        "there are shards, but shard {shard} is missing for `shard_count({count})`, so keys would change their shards"
+    )]
+    Missing { shard: ShardId, count: u32 },
 }
 
 impl From<MapError> for ReplicaError {
@@ -134,6 +146,11 @@ impl From<MapError> for ReplicaError {
 impl App for Map {
     type Command = Command;
     type Reply = Result<(), MapError>;
+    const VERSION: u32 = 1;
+
+    fn needs(command: &Command) -> u32 {
+        matches!(command, Command::StoreShardCount { .. }).into()
+    }
 
     fn apply(&mut self, command: Command) -> Self::Reply {
         match command {
@@ -165,6 +182,10 @@ impl App for Map {
             Command::Restore { backup, shards, deleted } => self.begin_restore(backup, shards, deleted)?,
             Command::Renew { shard, after, generation, founder, disk, wanted } => {
                 self.renew(shard, after, ShardEntry::new(generation, wanted, [(founder, disk)].into(), true))?;
+            }
+            Command::StoreShardCount { count } => {
+                self.check_count(count)?;
+                self.shard_count = Some(count);
             }
         }
         Ok(())
@@ -279,6 +300,7 @@ impl Map {
     }
 
     fn check_new(&self, shard: ShardId, nodes: &[NodeId]) -> Result<(), MapError> {
+        self.check_in_range(shard)?;
         if self.deleted.contains(&shard) {
             return Err(MapError::Deleted(shard));
         }

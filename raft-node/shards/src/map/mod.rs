@@ -4,6 +4,7 @@
 //! [upgrades](raft_node_replica::App#upgrades) hold. Commands name their nodes, so placement can change between versions.
 
 mod command;
+mod count;
 pub(crate) mod entries;
 mod ids;
 mod restore;
@@ -39,6 +40,9 @@ pub struct Map {
     /// The highest generation that was handed out to a recovery or a restore, of any shard.
     pub(crate) reserved_generation: u32,
     pub(crate) restore: Option<restore::Restore>,
+    /// The number of shards, if the application has it stored. It never changes, and all shards have lower ids. Since version 1.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) shard_count: Option<u32>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

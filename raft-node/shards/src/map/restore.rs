@@ -51,6 +51,7 @@ impl Map {
             Some(Restore { pending, .. }) => pending.iter().next().map_or(Ok(()), |id| Err(MapError::Restoring(id)))?,
             None => {}
         }
+        shards.last().map_or(Ok(()), |last| self.check_in_range(*last))?;
         let unlisted = self.nodes.values().flat_map(|node| &node.unlisted).filter_map(|group| ShardId::of(*group));
         let present = self.shards.keys().copied().chain(unlisted.map(|(shard, _)| shard));
         // To take over the id of a deleted shard would delete a present one.

@@ -161,6 +161,48 @@ fn a_refused_command_names_its_cause_and_changes_nothing() {
 }
 
 #[test]
+fn the_number_of_shards_is_stored_only_if_it_fits_the_shards() {
+    let store = |count| Command::StoreShardCount { count };
+    let create = |shard| Command::Create { shard: ShardId(shard), nodes: ids(&[1]) };
+    let delete = |shard| Command::Delete { shard: ShardId(shard) };
+    let outside = |shard, count| Err(MapError::OutOfRange { shard: ShardId(shard), count });
+    let missing = |shard, count| Err(MapError::Missing { shard: ShardId(shard), count });
+    for (before, command, expected) in [
+        (vec![], store(2), Ok(())),
+        (vec![store(2)], store(2), Ok(())),
+        (vec![store(2)], store(3), Err(MapError::OtherCount { stored: 2 })),
+        (vec![create(0), create(1)], store(2), Ok(())),
+        (vec![create(0), create(1)], store(1), outside(1, 1)),
+        (vec![create(0), create(1)], store(3), missing(2, 3)),
+        (vec![create(1)], store(2), missing(0, 2)),
+        (vec![create(0), create(1), create(9), delete(0), delete(9)], store(2), Ok(())),
+        (vec![restore(1, &[0, 1], &[])], store(3), missing(2, 3)),
+        (vec![store(2)], create(1), Ok(())),
+        (vec![store(2)], create(2), outside(2, 2)),
+        (vec![store(2)], restore(1, &[0, 2], &[]), outside(2, 2)),
+    ] {
+        let before = after(with_nodes(1), before);
+        let mut map = before.clone();
+        assert_eq!(map.apply(command.clone()), expected, "{command:?}");
+        assert!(expected.is_ok() || map == before);
+    }
+}
+
+#[test]
+fn the_number_of_shards_needs_version_1_and_keeps_its_bytes() {
+    let command = Command::StoreShardCount { count: 8 };
+    assert_eq!(Map::needs(&command), 1);
+    assert!(history().iter().all(|command| Map::needs(command) == 0));
+    assert_eq!(rmp_serde::to_vec_named(&command).unwrap(), b"\x81\xafStoreShardCount\x81\xa5count\x08");
+
+    let map = after(Map::default(), [command]);
+    let mut snapshot = Vec::new();
+    map.snapshot().write_to(&mut snapshot).unwrap();
+    assert!(snapshot.ends_with(b"\xabshard_count\x08"));
+    assert_eq!(Map::restore(&mut &snapshot[..]).unwrap(), map);
+}
+
+#[test]
 fn late_news_is_passed_over() {
     let new_disk = Command::Register { node: NodeId(4), disk: 5, zone: None, unlisted: BTreeSet::new() };
     let map = after(with_nodes(4), [create(&[1, 2, 3]), report(9, &[1, 2, 3]), new_disk]);

@@ -28,9 +28,10 @@ impl<A: Replicated> Shards<A> {
     /// If most of the chosen nodes fail before the shard has had a leader, this call or a repeated one places it anew.
     ///
     /// # Errors
-    /// [`ReplicaError::Refused`] if there are too few nodes, or the id is that of a deleted shard or of one with another
-    /// number of copies. A shard has at most 9 copies, and a cluster 10 000 shards. [`ReplicaError::Unavailable`] if the nodes
-    /// that run could not hold a majority of the copies.
+    /// [`ReplicaError::Refused`] if there are too few nodes, or the id is that of a deleted shard, of one with another
+    /// number of copies, or outside the [number of shards](crate::ShardsBuilder::shard_count).
+    /// A shard has at most 9 copies, and a cluster 10 000 shards. [`ReplicaError::Unavailable`] if the nodes
+    /// that run could not hold a majority of the copies, or the members do not all set that number.
     pub async fn create(&self, shard: ShardId, copies: usize) -> Result<(), ReplicaError> {
         check_copies(copies)?;
         let map = self.host.newest_map().await?;
@@ -70,6 +71,7 @@ impl<A: Replicated> Shards<A> {
     }
 
     async fn place(&self, shard: ShardId, copies: usize) -> Result<(), ReplicaError> {
+        self.host.wait_for_shard_count().await?;
         let mut placing = self.wait_for_nodes(copies).await;
         loop {
             let nodes = self.choose_running(&mut placing, shard, copies).await?;

@@ -10,7 +10,7 @@ use raft_node::client::protocol::{Member, NodeStatus};
 use raft_node::client::{Client, Error};
 use raft_node::config::flags::parse_peer_address;
 use raft_node_api::joining::{removal, update};
-use raft_node_runtime::cluster::members::{Known, Obstacle, Verdict, judge};
+use raft_node_runtime::cluster::members::{Known, Verdict, judge};
 
 use super::{AddArgs, Done, Operator, PAUSE, newest_of, parse_duration};
 use crate::cli::shards::Survey;
@@ -96,7 +96,9 @@ impl Operator<'_> {
             format!("node {id} does not answer at {address}: start it first; if it has an old data directory, move that aside")
         })?;
         let verdict = judge(&found, Known::from_status(cluster, id));
-        if let Err(obstacle @ (Obstacle::TooOld { .. } | Obstacle::WithoutTime)) = verdict {
+        if let Err(obstacle) = verdict
+            && obstacle.is_in_program()
+        {
             bail!("node {id} {obstacle}");
         }
         let Some(old) = cluster.members.get(&id) else { return Ok(None) };

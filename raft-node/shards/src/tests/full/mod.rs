@@ -2,6 +2,7 @@
 
 mod backups;
 mod calls;
+mod count;
 #[cfg(feature = "monitoring")]
 mod monitoring;
 mod placement;
