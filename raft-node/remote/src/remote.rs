@@ -11,6 +11,7 @@ use parking_lot::Mutex;
 use raft_core::{GroupId, LogIndex};
 use raft_net::{CertifiedName, TlsIdentity};
 use raft_node_api::ShardId;
+use raft_node_api::facts::Facts;
 use raft_node_client::{Client, ClientConfig, Consistency};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -34,11 +35,12 @@ const KEPT_SHARDS: usize = 10_000;
 pub struct RemoteOptions {
     timeout: Duration,
     tcp_at_once: bool,
+    shard_count: Option<u32>,
 }
 
 impl Default for RemoteOptions {
     fn default() -> Self {
-        RemoteOptions { timeout: TIMEOUT, tcp_at_once: false }
+        RemoteOptions { timeout: TIMEOUT, tcp_at_once: false, shard_count: None }
     }
 }
 
@@ -51,6 +53,13 @@ impl RemoteOptions {
     /// Whether to connect over TCP at once. By default TCP is tried only when UDP brings no answer.
     pub fn tcp_at_once(self, tcp_at_once: bool) -> Self {
         RemoteOptions { tcp_at_once, ..self }
+    }
+
+    /// The number of shards over which this client spreads its keys, as in [`ShardId::for_key`]. Each command, query and poll
+    /// for changes carries it, and is [refused](ReplicaError::Refused) by a node whose `ShardsBuilder::shard_count` is another
+    /// or none. So set it at the nodes first. By default the client names no number, and nothing is checked.
+    pub fn shard_count(self, count: u32) -> Self {
+        RemoteOptions { shard_count: Some(count), ..self }
     }
 }
 
@@ -77,6 +86,17 @@ struct Inner {
     client: Client,
     sessions: Pool,
     shards: Mutex<BTreeMap<ShardId, Arc<Inner>>>,
+    /// See [`RemoteOptions::shard_count`].
+    shard_count: Option<u32>,
+}
+
+impl Inner {
+    async fn read(&self, body: Bytes, consistency: Consistency) -> Result<Bytes, ReplicaError> {
+        self.client
+            .read(wire::with_shard_count(self.shard_count, body), consistency)
+            .await
+            .map_err(ReplicaError::of_read)
+    }
 }
 
 impl ChangeSource for Inner {
@@ -85,7 +105,7 @@ impl ChangeSource for Inner {
     }
 
     fn poll(&self, query: Bytes) -> Polled<'_> {
-        Box::pin(async { self.client.read(query, Consistency::Linearizable).await.map_err(ReplicaError::of_read) })
+        Box::pin(self.read(query, Consistency::Linearizable))
     }
 }
 
@@ -120,12 +140,16 @@ impl<C, R, Q, A> Remote<C, R, Q, A> {
     /// Like [`connect`](Self::connect), with your own settings.
     ///
     /// # Errors
-    /// As for `connect`.
+    /// As for `connect`. Also [`ReplicaError::Refused`] for a [number of shards](RemoteOptions::shard_count) that is 0, or
+    /// differs from one that the cluster has stored.
     pub async fn connect_with(
         addresses: impl IntoIterator<Item = impl Into<String>>,
         tls: TlsIdentity,
         options: RemoteOptions,
     ) -> Result<Self, ReplicaError> {
+        if options.shard_count == Some(0) {
+            return Err(ReplicaError::Refused("`shard_count` must be at least 1".to_owned()));
+        }
         let addresses: Vec<String> = addresses.into_iter().map(Into::into).collect();
         let name = tls.name().clone();
         let mut config = ClientConfig::new([].into(), tls);
@@ -133,9 +157,18 @@ impl<C, R, Q, A> Remote<C, R, Q, A> {
         config.attempt_timeout = DIAL_TIMEOUT;
         config.tcp_at_once = options.tcp_at_once;
         let client = Client::find(&addresses, config).await?.patient(GroupId::FIRST, options.timeout);
+        if let Some(own) = options.shard_count {
+            // This only fails early, so it needs no quorum. The nodes check each call.
+            let status = client.status_of_any().await.map_err(ReplicaError::of_read)?;
+            if let Some(stored) = Facts::of(&status).stored_shard_count.filter(|stored| *stored != own) {
+                return Err(ReplicaError::Refused(format!(
+                    "the cluster has {stored} shards, but this client sets `shard_count({own})`"
+                )));
+            }
+        }
         let mut following = JoinSet::new();
         following.spawn(client.clone().follow_members(addresses, name.cluster.clone()));
-        Ok(Self::new(Arc::new(following), name, client))
+        Ok(Self::new(Arc::new(following), name, client, options.shard_count))
     }
 
     /// Makes all new connections with a renewed certificate, also those of this client's clones and shards. Open connections,
@@ -167,6 +200,15 @@ impl<C, R, Q, A> Remote<C, R, Q, A> {
         Remote { inner: inner.clone(), commands: PhantomData, queries: PhantomData }
     }
 
+    /// Asks for the number of shards that the cluster has stored. `None` if its nodes set none, or not all of them do yet.
+    ///
+    /// # Errors
+    /// [`ReplicaError::Unavailable`] if a majority of all nodes does not answer.
+    pub async fn shard_count(&self) -> Result<Option<u32>, ReplicaError> {
+        let home = self.inner.client.patient(GroupId::FIRST, self.inner.client.timeout());
+        Ok(Facts::of(&home.current_status().await.map_err(ReplicaError::of_read)?).stored_shard_count)
+    }
+
     /// The same client, for other types, such as those of another version of the application.
     #[must_use]
     pub fn with_types<Command, Reply, Query, Answer>(&self) -> Remote<Command, Reply, Query, Answer> {
@@ -175,12 +217,12 @@ impl<C, R, Q, A> Remote<C, R, Q, A> {
 
     /// A client of another group, over the same connections. It has its own sessions, and knows its own leader.
     fn in_group(&self, group: GroupId) -> Self {
-        let Inner { following, name, client, .. } = &*self.inner;
-        Self::new(following.clone(), name.clone(), client.patient(group, client.timeout()))
+        let Inner { following, name, client, shard_count, .. } = &*self.inner;
+        Self::new(following.clone(), name.clone(), client.patient(group, client.timeout()), *shard_count)
     }
 
-    fn new(following: Arc<JoinSet<()>>, name: CertifiedName, client: Client) -> Self {
-        let inner = Inner { following, name, client, sessions: Pool::default(), shards: Mutex::default() };
+    fn new(following: Arc<JoinSet<()>>, name: CertifiedName, client: Client, shard_count: Option<u32>) -> Self {
+        let inner = Inner { following, name, client, sessions: Pool::default(), shards: Mutex::default(), shard_count };
         Remote { inner: Arc::new(inner), commands: PhantomData, queries: PhantomData }
     }
 
@@ -231,8 +273,9 @@ impl<C: Serialize, R: DeserializeOwned, Q, A> Remote<C, R, Q, A> {
     /// As for `submit`.
     pub async fn submit_with_index(&self, command: C) -> Result<(LogIndex, R), ReplicaError> {
         let command = wire::encode_command(&command)?;
-        let Inner { client, sessions, .. } = &*self.inner;
-        wire::decode_reply(&sessions.submit(ByClient(client, client.deadline()), &command).await?)
+        let Inner { client, sessions, shard_count, .. } = &*self.inner;
+        let courier = ByClient { client, deadline: client.deadline(), shard_count: *shard_count };
+        wire::decode_reply(&sessions.submit(courier, &command).await?)
     }
 }
 
@@ -267,6 +310,6 @@ impl<C, R, Q: Serialize, A: DeserializeOwned> Remote<C, R, Q, A> {
 
     async fn run_query(&self, query: Q, consistency: Consistency) -> Result<(LogIndex, A), ReplicaError> {
         let body = wire::encode_query(&query)?;
-        wire::decode_answer(&self.inner.client.read(body.into(), consistency).await.map_err(ReplicaError::of_read)?)
+        wire::decode_answer(&self.inner.read(body.into(), consistency).await?)
     }
 }

@@ -11,7 +11,7 @@ use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep, timeout_at};
 
 use crate::error::ReplicaError;
-use crate::wire::{Place, Submission};
+use crate::wire::{Place, Submission, with_shard_count};
 
 /// Most commands in progress of one pool, and so most sessions. The state machine keeps 10 000.
 const IN_PROGRESS: usize = 1024;
@@ -133,16 +133,21 @@ impl Pool {
 
 const NO_REPLICA: &str = "the node does not answer as a `Replica` does";
 
-/// The courier of a `Remote`, with the command's deadline.
-pub(crate) struct ByClient<'a>(pub(crate) &'a Client, pub(crate) Instant);
+/// The courier of a `Remote`, for one command.
+pub(crate) struct ByClient<'a> {
+    pub(crate) client: &'a Client,
+    pub(crate) deadline: Instant,
+    pub(crate) shard_count: Option<u32>,
+}
 
 impl Courier for ByClient<'_> {
     fn deadline(&self) -> Instant {
-        self.1
+        self.deadline
     }
 
     async fn open(&self, command: &[u8]) -> Result<Opening, ReplicaError> {
-        match self.0.write_until(Submission { place: None, command }.encode(), Repeat::Harmless, self.1).await {
+        let body = with_shard_count(self.shard_count, Submission { place: None, command }.encode());
+        match self.client.write_until(body, Repeat::Harmless, self.deadline).await {
             Ok((answer, _)) => Ok(Opening::Answered(answer)),
             Err(Error::ChangeRefused { later: true, why }) => Ok(Opening::RefusedForNow(why)),
             Err(error) => Err(ReplicaError::of_read(error)),
@@ -150,7 +155,7 @@ impl Courier for ByClient<'_> {
     }
 
     async fn send(&mut self, place: Place, command: &[u8]) -> Result<(Bytes, Option<String>), ReplicaError> {
-        let body = Submission { place: Some(place), command }.encode();
-        self.0.write_until(body, Repeat::Recognised, self.1).await.map_err(ReplicaError::of_write)
+        let body = with_shard_count(self.shard_count, Submission { place: Some(place), command }.encode());
+        self.client.write_until(body, Repeat::Recognised, self.deadline).await.map_err(ReplicaError::of_write)
     }
 }

@@ -7,6 +7,7 @@
 //! read     QUERY | value
 //!   done   index of the state that was read, u64 LE | value
 //! read     WATCH | a poll for changes: see the module `change`
+//! either   COUNTED | number of shards, u32 LE | one of the above      from a client that sets that number
 //! ```
 //!
 //! None of these bytes is stored. The serving node decodes the command, and writes the log entry itself.
@@ -28,6 +29,7 @@ const OPEN: [u8; 4] = *b"\xf5ro1";
 pub const QUERY: [u8; 4] = *b"\xf5rq1";
 /// The tag of a poll for changes.
 pub const WATCH: [u8; 4] = *b"\xf5rw1";
+const COUNTED: [u8; 4] = *b"\xf5rn1";
 /// What all tags begin with.
 const FAMILY: [u8; 2] = *b"\xf5r";
 
@@ -43,6 +45,22 @@ pub const ANSWER_BYTES: usize = 32 << 20;
 /// Whether a command or a query of the client protocol comes from a `Remote`.
 pub fn is_remote(body: &[u8]) -> bool {
     body.starts_with(&FAMILY)
+}
+
+/// Puts the number of shards that a client sets, if it sets one, in front of the `body` of its call.
+pub(crate) fn with_shard_count(count: Option<u32>, body: Bytes) -> Bytes {
+    match count {
+        Some(count) => [&COUNTED[..], &count.to_le_bytes(), &body].concat().into(),
+        None => body,
+    }
+}
+
+/// Takes the client's number of shards off the `body` of a call, if that has one. What remains [is remote](is_remote), too.
+pub fn take_shard_count(body: &mut Bytes) -> Option<u32> {
+    let (count, call) = body.strip_prefix(&COUNTED)?.split_first_chunk().filter(|(_, call)| is_remote(call))?;
+    let count = u32::from_le_bytes(*count);
+    *body = body.slice_ref(call);
+    Some(count)
 }
 
 /// The place of a command in a client's session.
@@ -202,6 +220,19 @@ mod tests {
             assert_eq!(Submission::decode(&bytes[..bytes.len() - 2]), None);
         }
         assert_eq!(encode_answer(LogIndex(3), &7).unwrap(), b"\x03\0\0\0\0\0\0\0\x07");
+    }
+
+    #[test]
+    fn the_number_of_shards_goes_in_front_of_a_call_and_uncovers_nothing_else() {
+        let call = Bytes::from_static(b"\xf5rq1q");
+        assert_eq!(with_shard_count(None, call.clone()), call);
+        let mut body = with_shard_count(Some(258), call.clone());
+        assert_eq!(body, &b"\xf5rn1\x02\x01\0\0\xf5rq1q"[..]);
+        assert_eq!((take_shard_count(&mut body), &body), (Some(258), &call));
+        for other in [&b"\xf5rq1q"[..], b"\xf5rn1\x02\x01", b"\xf5rn1\x02\x01\0\0\xf5ac1c"] {
+            let mut body = Bytes::from_static(other);
+            assert_eq!((take_shard_count(&mut body), &body[..]), (None, other));
+        }
     }
 
     #[test]

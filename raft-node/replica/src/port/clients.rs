@@ -129,11 +129,11 @@ impl<A: Application> Clients<A> {
         let is_member = self.caller(first.caller()).is_member();
         let mut writes = Vec::new();
         let mut forwarded = Vec::new();
-        for (ticket, request) in requests {
+        for (ticket, mut request) in requests {
             if is_remote(&request)
-                && let Err(refusal) = &of_group
+                && let Err(refusal) = of_group.clone().and_then(|()| self.check_shard_count(&mut request))
             {
-                refuse(ticket, refusal.clone());
+                refuse(ticket, refusal);
                 continue;
             }
             match request {
@@ -150,6 +150,18 @@ impl<A: Application> Clients<A> {
         self.submit_forwarded(forwarded);
         self.submit(writes, thread);
         reads
+    }
+
+    /// Takes the client's number of shards off a `request`, and refuses one that is not this node's. A node serves only
+    /// with a number that fits its map.
+    fn check_shard_count(&self, request: &mut Request) -> Result<(), ReplicaError> {
+        let (Request::Write { command: body, .. } | Request::Read { query: body, .. }) = request else { return Ok(()) };
+        let Some(count) = wire::take_shard_count(body).filter(|count| Some(*count) != self.shared.shard_count) else {
+            return Ok(());
+        };
+        let own = self.shared.shard_count.map_or_else(|| "none".to_owned(), |own| own.to_string());
+        let node = self.router.raft.id();
+        Err(ReplicaError::Refused(format!("this client sets `shard_count({count})`, but node {node} sets {own}")))
     }
 
     fn administer(self: &Arc<Self>, ticket: Ticket, request: Request) {

@@ -1,5 +1,6 @@
 //! The number of shards.
 
+use raft_node_replica::{Remote, RemoteOptions};
 use raft_node_runtime::{Fatal, StartError};
 use testkit::soon;
 
@@ -113,4 +114,40 @@ async fn a_running_cluster_adopts_only_the_number_that_it_has() {
     for node in nodes {
         node.shutdown().await.unwrap();
     }
+}
+
+async fn connect(site: &Site, count: Option<u32>) -> Result<Remote<u64, u64, (), u64>, ReplicaError> {
+    let options = count.into_iter().fold(RemoteOptions::default().timeout(TIMEOUT), RemoteOptions::shard_count);
+    Remote::connect_with([site.address(ONE).to_string()], site.client_tls("web"), options).await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_client_with_another_number_is_refused_whenever_it_has_connected() {
+    let site = Site::new();
+    let shard = ShardId(0);
+    let node = program(&site, ONE, &[ONE], None).start().await.unwrap();
+    node.create(shard, 1).await.unwrap();
+    let wrong = connect(&site, Some(2)).await.unwrap().shard(shard);
+    let right = connect(&site, Some(1)).await.unwrap().shard(shard);
+    let plain = connect(&site, None).await.unwrap().shard(shard);
+    assert_eq!(plain.shard_count().await, Ok(None));
+    assert_refused(right.query(()).await, "node 1 sets none");
+
+    node.shutdown().await.unwrap();
+    let node = program(&site, ONE, &[ONE], Some(1)).start().await.unwrap();
+    eventually("a client learns the number", async || plain.shard_count().await == Ok(Some(1))).await;
+    let cause = "sets `shard_count(2)`, but node 1 sets 1";
+    assert_refused(wrong.submit(100).await, cause);
+    assert_refused(wrong.query(()).await, cause);
+    assert_refused(wrong.query_stale(()).await, cause);
+    assert_refused(wrong.changes().await.map(drop), cause);
+    assert_refused(connect(&site, Some(2)).await, "the cluster has 1 shards");
+    assert_refused(connect(&site, Some(0)).await, "at least 1");
+
+    let mut changes = right.changes().await.unwrap();
+    assert_eq!(right.submit(5).await, Ok(5));
+    assert_eq!(changes.next().await.unwrap().reply, Some(5));
+    assert_eq!(plain.submit(1).await, Ok(6));
+    assert_eq!(right.query(()).await, Ok(6));
+    node.shutdown().await.unwrap();
 }
