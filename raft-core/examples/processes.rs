@@ -1,8 +1,8 @@
 //! A cluster of processes on `raft-core` alone, with UDP, plain files, restarts and snapshots. Its state is a set of
 //! numbers from 0 to 255.
 //!
-//! Run it in three terminals, with the ids 1, 2 and 3, and type numbers. A follower refuses them, and names the
-//! leader. Kill and restart any of the processes.
+//! Run it in three terminals, with the ids 1, 2 and 3, and type numbers. The leader answers whether each was added. A follower
+//! refuses them, and names the leader. Type `?` at any server for a linearizable read. Kill and restart any of the processes.
 //!
 //! ```text
 //! mkdir data-1
@@ -21,7 +21,9 @@ use std::path::Path;
 use std::sync::mpsc::{Receiver, sync_channel};
 use std::{fs, thread, time};
 
-use raft_core::{Config, EntryKind, Envelope, Event, Input, Instant, LogIndex, Membership, NodeId, Raft};
+use raft_core::{
+    Config, EntryKind, Envelope, Event, Input, Instant, LogId, LogIndex, Membership, NodeId, Raft, ReadOutcome,
+};
 use raft_core::{RecoveredLog, Segment, SendSnapshot, SnapshotId, SnapshotMeta, SnapshotReceived, Write};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
@@ -40,6 +42,7 @@ enum Packet {
 enum Arrival {
     Packet(Packet),
     Number(u8),
+    Read,
     EndOfInput,
 }
 
@@ -72,6 +75,7 @@ pub(crate) fn run(arguments: &[String]) -> Result {
     let seed = RandomState::new().hash_one(id);
     let mut raft = Raft::new(Config { max_append_bytes: 1000, ..Config::new(id, seed) }, recovered, now())?;
 
+    let mut pending = Pending::default();
     let mut shown = LogIndex::ZERO;
     loop {
         let mut received = BTreeMap::new();
@@ -84,9 +88,10 @@ pub(crate) fn run(arguments: &[String]) -> Result {
                     raft.step(now(), Input::SnapshotReceived(header));
                 }
                 Arrival::Number(number) => match raft.propose(now(), &[[number]]) {
-                    Ok(proposed) => println!("proposed as entry {}", proposed.first),
+                    Ok(proposed) => pending.numbers.push((LogId::new(proposed.term, proposed.first), number)),
                     Err(refusal) => println!("{refusal:?}"),
                 },
+                Arrival::Read => _ = raft.read_index(now()).inspect_err(|refusal| println!("{refusal:?}")),
                 Arrival::EndOfInput => return Ok(()),
             }
         }
@@ -121,6 +126,7 @@ pub(crate) fn run(arguments: &[String]) -> Result {
             if let Some(last) = output.apply.iter().last() {
                 let commands = output.apply.iter().filter(|entry| entry.kind == EntryKind::Command);
                 numbers.extend(commands.flat_map(|entry| entry.payload));
+                output.apply.iter().for_each(|entry| pending.applied(entry.id()));
                 raft.step(now(), Input::Applied(last.index));
                 if last.index - snapshot.0.last.index >= SNAPSHOT_EVERY {
                     let membership = raft.membership_at(last.index).ok_or("no membership")?.clone();
@@ -131,11 +137,13 @@ pub(crate) fn run(arguments: &[String]) -> Result {
             }
             if let Some(restore) = output.restore {
                 numbers = received.remove(&restore.id).ok_or("no such snapshot")?;
+                pending.restored(restore.meta.last.index);
                 snapshot = (restore.meta, numbers.clone());
                 store(dir, "snapshot", &snapshot)?;
                 raft.step(now(), Input::Restored(restore.id));
                 println!("took over a snapshot");
             }
+            pending.answer_reads(output.reads, raft.applied_index(), &numbers);
         }
         if raft.applied_index() > shown {
             shown = raft.applied_index();
@@ -144,13 +152,51 @@ pub(crate) fn run(arguments: &[String]) -> Result {
     }
 }
 
+/// The requests that wait for an answer.
+#[derive(Default)]
+struct Pending {
+    /// The numbers that were proposed here, with their entries.
+    numbers: Vec<(LogId, u8)>,
+    /// For each confirmed read, the entry that must be applied first.
+    reads: Vec<LogIndex>,
+}
+
+impl Pending {
+    /// An entry decides the proposal with its index, and all proposals of earlier terms: those can no longer follow it.
+    fn applied(&mut self, entry: LogId) {
+        for (at, number) in self.numbers.extract_if(.., |(at, _)| at.index == entry.index || at.term < entry.term) {
+            println!("{number} was {}", if at == entry { "added" } else { "overwritten by another leader" });
+        }
+    }
+
+    /// A snapshot does not tell which entries it contains.
+    fn restored(&mut self, last: LogIndex) {
+        for (_, number) in self.numbers.extract_if(.., |(at, _)| at.index <= last) {
+            println!("the outcome for {number} is unknown");
+        }
+    }
+
+    fn answer_reads(&mut self, outcomes: Vec<ReadOutcome>, applied: LogIndex, numbers: &Numbers) {
+        for outcome in outcomes {
+            match outcome {
+                ReadOutcome::Ready { index, .. } => self.reads.push(index),
+                ReadOutcome::Lost { .. } => println!("no leader has confirmed the read"),
+            }
+        }
+        self.reads.extract_if(.., |index| *index <= applied).for_each(|_| println!("read: {numbers:?}"));
+    }
+}
+
 /// Reads the socket and the standard input, each on a thread.
 fn listen(socket: UdpSocket) -> Receiver<Arrival> {
     let (packets, inbox) = sync_channel(256);
     let lines = packets.clone();
     thread::spawn(move || {
-        let parse = |line: String| line.parse().inspect_err(|error| println!("{error}")).ok();
-        let typed = io::stdin().lines().map_while(io::Result::ok).filter_map(parse).map(Arrival::Number);
+        let parse = |line: String| match line.as_str() {
+            "?" => Some(Arrival::Read),
+            number => number.parse().map(Arrival::Number).inspect_err(|error| println!("{error}")).ok(),
+        };
+        let typed = io::stdin().lines().map_while(io::Result::ok).filter_map(parse);
         typed.chain([Arrival::EndOfInput]).try_for_each(|arrival| lines.send(arrival)).ok()
     });
     thread::spawn(move || {

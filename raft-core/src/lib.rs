@@ -42,56 +42,73 @@
 //!
 //! # A driver in memory
 //!
+//! A proposal is not yet a success: another leader may overwrite its entry. So the driver keeps the term and the index of each
+//! proposal, and answers the proposer when the applied entries show its outcome.
+//!
 //! ```
 //! use raft_core::*;
 //!
-//! // Three servers in one thread. The network, the disks and the state machines are vectors.
+//! // Three servers in one thread. The network is a vector.
 //! let ids = [1, 2, 3].map(NodeId);
 //! let mut now = Instant::from_millis(0);
 //! let mut servers: Vec<Raft> = ids.into_iter().map(|id| {
 //!     let seed = 0; // A real driver draws one.
 //!     Raft::new(Config::new(id, seed), Recovered::fresh(Membership::of_voters(ids)), now).unwrap()
 //! }).collect();
-//! let mut applied: Vec<Vec<Vec<u8>>> = vec![Vec::new(); 3];
 //! let mut network: Vec<Envelope> = Vec::new();
+//! let mut pending: [Vec<(LogId, &str)>; 3] = Default::default();
+//! let mut commands = ["first", "second"].into_iter();
+//! let mut leaders = Vec::new();
+//! let mut answers = Vec::new();
 //!
-//! while applied.iter().any(|commands| commands.is_empty()) {
-//!     for (server, commands) in servers.iter_mut().zip(&mut applied) {
-//!         // 1, 2: what has arrived, the clock, and a client that proposes once.
+//! while answers.len() < 2 {
+//!     for (server, pending) in servers.iter_mut().zip(&mut pending) {
+//!         // 1, 2: what has arrived, the clock, and a client that gives each new leader a command.
 //!         let id = server.status().id;
 //!         for message in network.extract_if(.., |m| m.to == id) {
 //!             server.step(now, Input::Message(message));
 //!         }
 //!         server.step(now, Input::Wake);
-//!         if server.is_leader() && server.status().uncommitted_bytes == 0 && commands.is_empty() {
-//!             server.propose(now, &[b"hello"]).unwrap();
+//!         if server.is_leader() && !leaders.contains(&id) && let Some(command) = commands.next() {
+//!             let proposed = server.propose(now, &[command]).unwrap();
+//!             pending.push((LogId::new(proposed.term, proposed.first), command));
+//!             leaders.push(id);
 //!         }
 //!         // 3, 4: and what is to be done.
 //!         let output = server.take_output();
-//!         // Nobody is started again or falls behind here. A real driver has more to do.
+//!         // Nobody is started again or falls far behind here. A real driver has more to do.
 //!         assert!(output.fetches.is_empty() && output.snapshots.is_empty());
-//!         network.extend(output.messages);
+//!         // The first leader's messages are lost until another leader has answered.
+//!         if leaders.first() != Some(&id) || !answers.is_empty() {
+//!             network.extend(output.messages);
+//!         }
 //!         if let Some(write) = output.write {
 //!             // Here a real driver writes and syncs.
 //!             server.step(now, Input::Persisted(write.seq));
 //!         }
-//!         for entry in output.apply.iter().filter(|entry| entry.kind == EntryKind::Command) {
-//!             commands.push(entry.payload.to_vec());
-//!         }
-//!         if let Some(last) = output.apply.last_index() {
-//!             server.step(now, Input::Applied(last));
+//!         for entry in output.apply.iter() {
+//!             // Here a real driver applies the entry, if it is a command. The entry decides the proposal with its
+//!             // index, and all proposals of earlier terms: those can no longer follow it in the log.
+//!             let decided = pending.extract_if(.., |(at, _)| at.index == entry.index || at.term < entry.term);
+//!             for (at, command) in decided {
+//!                 answers.push((command, if at == entry.id() { "applied" } else { "overwritten" }));
+//!             }
+//!             server.step(now, Input::Applied(entry.index));
 //!         }
 //!     }
 //!     // A real driver sleeps until the next event or `Raft::deadline`.
 //!     now = now + std::time::Duration::from_millis(1);
 //! }
-//! assert!(applied.iter().all(|commands| commands[0] == b"hello"));
+//! assert_eq!(answers, [("second", "applied"), ("first", "overwritten")]);
 //! ```
+//!
+//! A [`driver::Driver`] keeps the pending requests for you: commands, linearizable reads and changes of the membership. The example
+//! `driver` shows all three on four servers.
 //!
 //! # Across processes
 //!
-//! The example `processes` is a whole driver with a socket, files, restarts and snapshots, and needs no other crate of
-//! this project. A driver checks each [`Write`] with [`RecoveredLog::advance`], and restarts from
+//! The example `processes` is a whole driver with a socket, files, reads, restarts and snapshots, and needs no other crate
+//! of this project. A driver checks each [`Write`] with [`RecoveredLog::advance`], and restarts from
 //! [`RecoveredLog::into_recovered`].
 //!
 //! With the feature `serde`, any format of serde can carry these:

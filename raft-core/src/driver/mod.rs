@@ -6,6 +6,8 @@
 //! carries things through its [`Ports`]. So the same code orders events in a node, where ports are threads and sockets,
 //! and in the simulator (`sim`), where they are events in virtual time.
 //!
+//! This is a single server. The example `driver` has several, with a change of the leader and of the membership.
+//!
 //! ```
 //! use raft_core::driver::{Driver, Job, Ports, RequestError, settle};
 //! use raft_core::*;

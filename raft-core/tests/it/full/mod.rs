@@ -2,6 +2,8 @@
 
 #[path = "../../../examples/counter.rs"]
 mod counter;
+#[path = "../../../examples/driver.rs"]
+mod driver;
 mod explore;
 mod lab;
 mod processes;

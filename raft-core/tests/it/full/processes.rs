@@ -40,8 +40,8 @@ impl Server {
         Server { child, output }
     }
 
-    fn enter(&self, number: u8) {
-        let entered = self.child.stdin.as_ref().unwrap().write_all(format!("{number}\n").as_bytes());
+    fn enter(&self, line: impl std::fmt::Display) {
+        let entered = self.child.stdin.as_ref().unwrap().write_all(format!("{line}\n").as_bytes());
         assert!(entered.is_ok(), "the server has ended:\n{}", self.output());
     }
 
@@ -93,6 +93,17 @@ fn the_example_loses_nothing_when_its_processes_are_killed() {
                 server.has_shown(&numbers)
             });
         }
+        let last = numbers.len() - 1;
+        eventually_blocking("a proposer is answered", || {
+            servers.iter().any(|server| {
+                server.enter(last);
+                server.output().contains(&format!("{last} was added"))
+            })
+        });
+        wait_until_all(&servers, |server| {
+            server.enter('?');
+            server.output().contains(&format!("read: {numbers:?}"))
+        });
         // No number is entered again, so all must come from the files.
         servers.clear();
         servers = start_all();
