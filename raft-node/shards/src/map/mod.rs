@@ -15,6 +15,7 @@ mod trie;
 use std::collections::{BTreeMap, BTreeSet};
 
 pub(crate) use command::{Command, MapError};
+pub(crate) use count::check_ids;
 use raft_core::{GroupId, LogIndex, NodeId, Term};
 use raft_node_api::ShardId;
 use serde::{Deserialize, Serialize};

@@ -77,7 +77,7 @@ impl<A: Replicated> Shards<A> {
         for (shard, backup, checksum) in saved {
             files.push((shard, backup, Listed { copies: map.entry(shard)?.wanted.len(), checksum }));
         }
-        finish(new, &map, files).await
+        finish(new, &map, map.shard_count, files).await
     }
 
     /// Writes this node's own copies of these `shards` into the new folder `to`, for [`restore`](Self::restore) or
@@ -101,7 +101,7 @@ impl<A: Replicated> Shards<A> {
         for shard in shards.into_iter().filter(|shard| !map.deleted.contains(shard)) {
             files.extend(self.save_local(shard, new.clone()).await?.map(|(backup, listed)| (shard, backup, listed)));
         }
-        finish(new, &map, files).await
+        finish(new, &map, self.host.groups.stored_shard_count(), files).await
     }
 
     async fn save_local(
@@ -206,10 +206,11 @@ async fn create(to: &Path) -> Result<Arc<NewFolder>, ReplicaError> {
 async fn finish(
     folder: Arc<NewFolder>,
     map: &Map,
+    shard_count: Option<u32>,
     files: Vec<(ShardId, Backup, Listed)>,
 ) -> Result<BTreeMap<ShardId, Backup>, ReplicaError> {
     let shards = files.iter().map(|(shard, _, listed)| (*shard, *listed)).collect();
-    let manifest = Manifest { id: rand::random(), shards, deleted: map.deleted.iter().collect() };
+    let manifest = Manifest { id: rand::random(), shards, deleted: map.deleted.iter().collect(), shard_count };
     blocking(move || folder.finish(&manifest).map_err(|error| unwritten(&folder.part, &error))).await??;
     Ok(files.into_iter().map(|(shard, backup, _)| (shard, backup)).collect())
 }

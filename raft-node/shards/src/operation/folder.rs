@@ -17,6 +17,8 @@ use serde::{Deserialize, Serialize};
 const MANIFEST: &str = "map";
 const SHARD: &str = "shard-";
 const FORMAT: u8 = 1;
+/// Format 1, and then the number of shards. Only a cluster that has stored that number writes it.
+const FORMAT_WITH_COUNT: u8 = 2;
 /// The manifest of a full map is smaller.
 const LARGEST_MANIFEST: u64 = 16 << 20;
 
@@ -27,6 +29,24 @@ pub(super) struct Manifest {
     pub(super) id: u64,
     pub(super) shards: BTreeMap<ShardId, Listed>,
     pub(super) deleted: BTreeSet<ShardId>,
+    #[serde(skip)]
+    pub(super) shard_count: Option<u32>,
+}
+
+impl Manifest {
+    fn encode(&self) -> Vec<u8> {
+        match self.shard_count {
+            Some(count) => small_file::encode(FORMAT_WITH_COUNT, &(self, count)),
+            None => small_file::encode(FORMAT, self),
+        }
+    }
+
+    fn decode(bytes: &[u8]) -> Option<Self> {
+        small_file::decode(FORMAT, bytes).or_else(|| {
+            let (manifest, count) = small_file::decode(FORMAT_WITH_COUNT, bytes)?;
+            Some(Manifest { shard_count: Some(count), ..manifest })
+        })
+    }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -59,8 +79,7 @@ pub(super) fn read_manifest(folder: &Path) -> Result<Manifest, String> {
     let (file, mut bytes) = (folder.join(MANIFEST), Vec::new());
     let read = open_regular(&file).and_then(|opened| opened.take(LARGEST_MANIFEST).read_to_end(&mut bytes));
     read.map_err(|error| unreadable(&file, &error))?;
-    small_file::decode(FORMAT, &bytes)
-        .ok_or_else(|| format!("{} is damaged, or was written by a newer version", file.display()))
+    Manifest::decode(&bytes).ok_or_else(|| format!("{} is damaged, or was written by a newer version", file.display()))
 }
 
 /// Checks that the `file` of a shard is the one that the manifest has `listed`.
@@ -98,7 +117,7 @@ impl NewFolder {
 
     /// Gives the folder its name, durably. The files of the shards must be durable.
     pub(super) fn finish(&self, manifest: &Manifest) -> io::Result<()> {
-        durable::write(&self.part.join(MANIFEST), small_file::encode(FORMAT, manifest), 0o600)?;
+        durable::write(&self.part.join(MANIFEST), manifest.encode(), 0o600)?;
         self.locked.sync_all()?;
         check_unused(&self.to)?;
         fs::rename(&self.part, &self.to)?;
@@ -137,7 +156,15 @@ mod tests {
 
     fn manifest() -> Manifest {
         let listed = Listed { copies: 3, checksum: crc32c::crc32c(b"state") };
-        Manifest { id: 1, shards: [(ShardId(7), listed)].into(), deleted: [ShardId(2)].into() }
+        Manifest { id: 1, shards: [(ShardId(7), listed)].into(), deleted: [ShardId(2)].into(), shard_count: None }
+    }
+
+    #[test]
+    fn a_manifest_with_the_number_of_shards_has_format_2() {
+        let manifest = Manifest { shard_count: Some(300), ..manifest() };
+        let bytes = manifest.encode();
+        assert_eq!(bytes[..bytes.len() - 4], [2, 1, 1, 7, 3, 223, 209, 237, 182, 6, 1, 2, 172, 2]);
+        assert_eq!(Manifest::decode(&bytes), Some(manifest));
     }
 
     #[test]

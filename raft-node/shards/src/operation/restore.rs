@@ -11,7 +11,7 @@ use super::renewal::{Renewal, Seed, check_copies};
 use super::scratch::{Scratch, with_scratch};
 use super::waiting::blocking;
 use crate::handle::Shards;
-use crate::map::{Command, MapError};
+use crate::map::{Command, MapError, check_ids};
 use crate::placement::MAX_MOVES;
 
 impl<A: Replicated> Shards<A> {
@@ -25,7 +25,8 @@ impl<A: Replicated> Shards<A> {
     ///
     /// # Errors
     /// [`ReplicaError::Refused`], before anything is changed: if a file is missing or damaged, or this program cannot read its
-    /// state; if there are too few nodes; or if an id is in use, and no shard of the backup has lost all copies.
+    /// state; if the backup has another [number of shards](crate::ShardsBuilder::shard_count);
+    /// if there are too few nodes; or if an id is in use, and no shard of the backup has lost all copies.
     pub async fn restore(&self, folder: impl AsRef<Path>) -> Result<(), ReplicaError> {
         self.restore_from(folder.as_ref(), None).await
     }
@@ -55,6 +56,7 @@ impl<A: Replicated> Shards<A> {
         check_copies(copies)?;
         let folder = folder.as_ref();
         let manifest = read_manifest(folder).await?;
+        self.check_shard_count(&manifest)?;
         self.check_file(folder, &manifest, shard).await?;
         let map = self.host.newest_map().await?;
         if map.deleted.contains(&shard) {
@@ -66,6 +68,7 @@ impl<A: Replicated> Shards<A> {
 
     async fn restore_from(&self, folder: &Path, copies: Option<usize>) -> Result<(), ReplicaError> {
         let manifest = read_manifest(folder).await?;
+        self.check_shard_count(&manifest)?;
         for shard in manifest.shards.keys() {
             self.check_file(folder, &manifest, *shard).await?;
         }
@@ -81,6 +84,19 @@ impl<A: Replicated> Shards<A> {
             self.restore_all(folder, manifest, copies).await
         } else {
             Ok(())
+        }
+    }
+
+    /// Refuses a backup whose keys were spread over another number of shards than this node sets.
+    fn check_shard_count(&self, manifest: &Manifest) -> Result<(), ReplicaError> {
+        match (manifest.shard_count, self.host.groups.shard_count()) {
+            (Some(saved), own) if own != Some(saved) => Err(ReplicaError::Refused(format!(
+                "the backup is of a cluster with {saved} shards: restore it on nodes that set `shard_count({saved})`"
+            ))),
+            (None, Some(count)) if let Some((&shard, _)) = manifest.shards.range(ShardId(count)..).next() => {
+                Err(unfit(&MapError::OutOfRange { shard, count }))
+            }
+            _ => Ok(()),
         }
     }
 
@@ -109,6 +125,11 @@ impl<A: Replicated> Shards<A> {
     }
 
     async fn restore_all(&self, folder: &Path, manifest: Manifest, copies: Option<usize>) -> Result<(), ReplicaError> {
+        if let (None, Some(count)) = (manifest.shard_count, self.host.groups.shard_count()) {
+            let is_deleted = |shard| manifest.deleted.contains(&shard);
+            check_ids(count, &manifest.shards.keys().copied().collect(), is_deleted).map_err(|error| unfit(&error))?;
+        }
+        self.host.wait_for_shard_count().await?;
         let shards: Vec<_> =
             manifest.shards.iter().map(|(id, listed)| (*id, copies.unwrap_or(listed.copies))).collect();
         let ids = || shards.iter().map(|(shard, _)| *shard);
@@ -137,6 +158,10 @@ impl<A: Replicated> Shards<A> {
         }
         self.wait_until_filled(ids, 0).await
     }
+}
+
+fn unfit(error: &MapError) -> ReplicaError {
+    ReplicaError::Refused(format!("the backup does not fit this cluster: {error}"))
 }
 
 async fn read_manifest(folder: &Path) -> Result<Manifest, ReplicaError> {

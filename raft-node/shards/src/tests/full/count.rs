@@ -151,3 +151,44 @@ async fn a_client_with_another_number_is_refused_whenever_it_has_connected() {
     assert_eq!(right.query(()).await, Ok(6));
     node.shutdown().await.unwrap();
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_backup_is_restored_only_under_its_number() {
+    let site = Site::new();
+    let start = async |name: &str, count| {
+        program(&site, ONE, &[ONE], count).data_dir(site.dir().join(name)).start().await.unwrap()
+    };
+    let [plain, counted, local] = ["plain", "counted", "local"].map(|name| site.dir().join(name));
+    let node = start("original", None).await;
+    for shard in [0, 1].map(ShardId) {
+        node.create(shard, 1).await.unwrap();
+    }
+    node.shard(ShardId(1)).submit(5).await.unwrap();
+    node.back_up(&plain).await.unwrap();
+    node.shutdown().await.unwrap();
+    let node = start("original", Some(2)).await;
+    eventually("the number is stored", async || stored(&node).await == Some(2)).await;
+    node.back_up(&counted).await.unwrap();
+    node.back_up_local_copies(&local, [ShardId(0)]).await.unwrap();
+    node.shutdown().await.unwrap();
+
+    for (name, count, cause) in [("fewer", Some(1), "outside"), ("more", Some(3), "missing"), ("none", None, "")] {
+        let node = start(name, count).await;
+        for backup in [&counted, &local] {
+            assert_refused(node.restore(backup).await, "a cluster with 2 shards");
+            assert_refused(node.restore_shard(backup, ShardId(0), 1).await, "a cluster with 2 shards");
+        }
+        if count.is_some() {
+            assert_refused(node.restore(&plain).await, cause);
+        }
+        let map = node.host.newest_map().await.unwrap();
+        assert!(map.restore.is_none() && map.shards.len() == 0, "{name}");
+        node.shutdown().await.unwrap();
+    }
+    for (name, backup) in [("from format 1", plain), ("from format 2", counted)] {
+        let node = start(name, Some(2)).await;
+        node.restore(backup).await.unwrap();
+        assert_eq!((stored(&node).await, node.shard(ShardId(1)).query(()).await), (Some(2), Ok(5)));
+        node.shutdown().await.unwrap();
+    }
+}
