@@ -4,10 +4,12 @@
 //! - [`sessions`] make a repeated command take effect once.
 //! - [`protocol`] is what clients and nodes send each other, and [`kv`] the commands of the key-value store.
 //! - [`facts`] gives types to the counters of a node's status.
+//! - [`trouble`] is what a node finds wrong with a shard.
 #![forbid(unsafe_code)]
 
 #[doc(hidden)]
 pub mod backoff;
+mod backup;
 pub mod conformance;
 mod consistency;
 pub mod facts;
@@ -19,7 +21,9 @@ pub mod protocol;
 pub mod sessions;
 mod shard;
 mod state_machine;
+pub mod trouble;
 
+pub use backup::Backup;
 pub use consistency::Consistency;
 pub use member::MemberInfo;
 pub use raft_core::driver::RequestError;

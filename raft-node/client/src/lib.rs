@@ -67,6 +67,7 @@ mod delivery;
 mod discovery;
 mod error;
 mod failure;
+pub mod files;
 mod forward;
 mod founding;
 mod holders;

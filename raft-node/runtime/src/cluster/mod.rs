@@ -5,7 +5,7 @@ pub mod address;
 
 pub mod route;
 pub mod status;
-pub mod trouble;
+pub use raft_node_api::trouble;
 
 pub mod members;
 pub mod verify;

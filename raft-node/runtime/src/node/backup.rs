@@ -1,39 +1,27 @@
 //! The files of backups. They have the format of a snapshot.
 
 pub(crate) mod directory;
-mod pace;
 mod running;
 pub mod serving;
 
-use std::fs::{File, TryLockError};
+use std::fs::File;
 use std::io::{self, Read as _, Write as _};
-use std::os::unix::fs::OpenOptionsExt as _;
+use std::ops::Deref;
 use std::path::{Path, PathBuf};
 
 use raft_core::{GroupId, LogId, LogIndex, Membership, NodeId, SnapshotMeta, Term};
+pub use raft_node_api::Backup;
+use raft_node_client::files::{NewFile, check_lock};
 
 pub(super) use self::running::save_view;
 use crate::base::error::SnapshotFileError;
 use crate::base::requests::view::View;
 use crate::event_loop::open;
 use crate::snapshot::file::{self, FileHeader, FileReader};
-use crate::snapshot::names::{Kind, kind_of, sync_dir};
-use crate::snapshot::remove;
+use crate::snapshot::names::{Kind, kind_of};
 
 /// The entry that stands for a state which comes from elsewhere.
 pub(super) const FIRST_ENTRY: LogId = LogId { term: Term(1), index: LogIndex(1) };
-
-/// What is in a backup.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Backup {
-    /// The last entry that the state contains.
-    pub last: LogId,
-    /// Size of the file, in bytes.
-    pub bytes: u64,
-    /// The node may have had later commands. Only for a backup that [`back_up`](crate::back_up) has just copied from the
-    /// directory of a node whose log it cannot read. Also for one that was made from a stopped group, without a quorum.
-    pub may_be_stale: bool,
-}
 
 /// Opens the newest snapshot of a node, which may be running, to be sent as a backup. The file stays whole until it is
 /// closed.
@@ -100,14 +88,8 @@ fn write_body(out: &mut dyn io::Write, state: impl FnOnce(&mut dyn io::Write) ->
     out.write_all(&file::footer(count, bytes))
 }
 
-/// A backup while it is written to `<to>.part`. That is removed when this is
-/// dropped.
-pub struct NewBackup {
-    to: PathBuf,
-    part: PathBuf,
-    /// Holds the lock.
-    _file: File,
-}
+/// A backup while it is written.
+pub struct NewBackup(NewFile);
 
 impl NewBackup {
     /// Begins the new file `to`.
@@ -115,10 +97,10 @@ impl NewBackup {
     /// # Errors
     /// It exists, or cannot be created.
     pub fn create(to: &Path) -> Result<Self, SnapshotFileError> {
-        let part = to.with_added_extension("part");
-        check_unused(to).map_err(|source| SnapshotFileError::Io { path: to.to_owned(), source })?;
-        let file = create_locked(&part).map_err(|source| SnapshotFileError::Io { path: part.clone(), source })?;
-        Ok(NewBackup { to: to.to_owned(), part, _file: file })
+        NewFile::create(to).map(NewBackup).map_err(|source| {
+            let path = if to.symlink_metadata().is_ok() { to.to_owned() } else { NewFile::part_of(to) };
+            SnapshotFileError::Io { path, source }
+        })
     }
 
     /// Has `state` write what [`StateMachine::restore`](crate::StateMachine::restore) reads, and makes that durable. The file lacks its header, so
@@ -127,34 +109,10 @@ impl NewBackup {
     /// # Errors
     /// Those of `state` and of the disk.
     pub fn write(&self, state: impl FnOnce(&mut dyn io::Write) -> io::Result<()>) -> io::Result<()> {
-        let mut file = File::options().write(true).open(&self.part)?;
+        let mut file = File::options().write(true).open(self.part())?;
         file.write_all(&vec![0; Self::header().encode().len()])?;
         write_body(&mut file, state)?;
         file.sync_all()
-    }
-
-    /// Has `write` write the whole file, in any format and in place of what it had. That leaves space on the disk for
-    /// a node's log, and also time if a node uses the disk. `node_dir` is the data directory of a running node, if the
-    /// caller knows of one.
-    ///
-    /// # Errors
-    /// Those of `write` and of the disk.
-    pub fn fill(
-        &self,
-        node_dir: Option<&Path>,
-        write: impl FnOnce(&mut dyn io::Write) -> io::Result<()>,
-    ) -> io::Result<()> {
-        pace::fill(&File::options().write(true).truncate(true).open(&self.part)?, self.folder(), node_dir, write)
-    }
-
-    /// The file, as long as it is not finished.
-    pub fn part(&self) -> &Path {
-        &self.part
-    }
-
-    /// The folder that the file is in.
-    pub fn folder(&self) -> &Path {
-        folder_of(&self.to)
     }
 
     /// Reads back the state.
@@ -162,10 +120,10 @@ impl NewBackup {
     /// # Errors
     /// The file cannot be opened.
     pub fn read(&self) -> io::Result<(SnapshotMeta, impl io::Read + use<>)> {
-        let (mut file, header) = (File::open(&self.part)?, Self::header());
+        let (mut file, header) = (File::open(self.part())?, Self::header());
         file.read_exact(&mut header.encode())?;
         let whole = io::Cursor::new(header.encode()).chain(file);
-        Ok((header.meta, FileReader::read(whole, &self.part).map_err(io::Error::other)?))
+        Ok((header.meta, FileReader::read(whole, self.part()).map_err(io::Error::other)?))
     }
 
     /// Makes the file a backup, and gives it its name. Returns its size.
@@ -181,13 +139,8 @@ impl NewBackup {
     /// # Errors
     /// Also those of `write`.
     pub fn finish_with(self, write: impl FnOnce(&mut File) -> io::Result<()>) -> io::Result<u64> {
-        let mut file = File::options().write(true).open(&self.part)?;
-        write(&mut file)?;
-        file.sync_all()?;
-        check_unused(&self.to)?;
-        std::fs::rename(&self.part, &self.to)?;
-        sync_dir(folder_of(&self.to))?;
-        Ok(file.metadata()?.len())
+        write(&mut File::options().write(true).open(self.part())?)?;
+        self.0.finish()
     }
 
     /// [`Builder::restore`](crate::Builder::restore) replaces the id and the membership.
@@ -197,10 +150,11 @@ impl NewBackup {
     }
 }
 
-impl Drop for NewBackup {
-    fn drop(&mut self) {
-        // After `finish` there is no such file.
-        let _ = std::fs::remove_file(&self.part);
+impl Deref for NewBackup {
+    type Target = NewFile;
+
+    fn deref(&self) -> &NewFile {
+        &self.0
     }
 }
 
@@ -226,41 +180,6 @@ impl io::Write for Chunks<'_> {
     }
 }
 
-fn folder_of(file: &Path) -> &Path {
-    file.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."))
-}
-
-/// Creates a file and locks it. One of that name that is not locked is removed first, and not written to: it may be a
-/// link, or belong to somebody else.
-fn create_locked(path: &Path) -> io::Result<File> {
-    let lock = |file: &File| check_lock(&file.try_lock(), "another backup is being written to it");
-    if let Ok(left) = File::options().write(true).open(path) {
-        lock(&left)?;
-    }
-    remove(path);
-    let file = File::options().write(true).create_new(true).mode(0o600).open(path)?;
-    lock(&file).map(|()| file)
-}
-
-/// Fails if somebody else has the lock, but not on a file system that has no locks.
-fn check_lock(locked: &Result<(), TryLockError>, otherwise: &str) -> io::Result<()> {
-    match locked {
-        Err(TryLockError::WouldBlock) => Err(io::Error::new(io::ErrorKind::ResourceBusy, otherwise)),
-        Ok(()) | Err(TryLockError::Error(_)) => Ok(()),
-    }
-}
-
-fn check_unused(name: &Path) -> io::Result<()> {
-    match name.symlink_metadata() {
-        Ok(found) if found.is_file() => Err(rustix::io::Errno::EXIST.into()),
-        Ok(_) => {
-            let why = "it is a pipe, a device, a link or a folder, but a backup is written only to a new regular file";
-            Err(io::Error::new(io::ErrorKind::AlreadyExists, why))
-        }
-        Err(_) => Ok(()),
-    }
-}
-
 /// The newest complete snapshot in a directory. File names sort by log index.
 pub(super) fn newest(dir: &Path) -> Result<Option<PathBuf>, SnapshotFileError> {
     let io = |source| SnapshotFileError::Io { path: dir.to_owned(), source };
@@ -276,6 +195,8 @@ pub(super) fn newest(dir: &Path) -> Result<Option<PathBuf>, SnapshotFileError> {
 pub(super) mod tests {
     use std::fs;
     use std::sync::Arc;
+
+    use raft_node_client::files::Pace;
 
     use super::directory::back_up;
     use super::*;
@@ -396,5 +317,16 @@ pub(super) mod tests {
         let why = source.to_string();
         assert!(why.contains("MiB are kept for the log") && !why.contains(" 0 MiB are kept"), "{why}");
         assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 1);
+    }
+
+    #[test]
+    fn a_backup_beside_a_running_node_is_paced() {
+        let dir = tempfile::tempdir().unwrap();
+        let target = File::create(dir.path().join("backup")).unwrap();
+        target.lock().unwrap();
+        assert_eq!(Pace::of(&target, Some(dir.path())).unwrap(), Pace::Shared);
+        let owner = raft_storage::Identity::new("test", raft_core::NodeId(1));
+        let _log = raft_storage::Store::open(dir.path().join("log"), &owner, &raft_storage::StoreOptions::default());
+        assert_eq!(Pace::of(&target, None).unwrap(), Pace::Shared);
     }
 }

@@ -6,5 +6,6 @@ pub(crate) mod divergence;
 pub mod layout;
 pub(crate) mod marker;
 pub(crate) mod reserve;
-pub mod small_file;
 pub(crate) mod stored;
+
+pub use raft_node_client::files::small_file;

@@ -3,7 +3,7 @@
 use std::fmt;
 use std::io::{self, Read, Write};
 
-use raft_core::SnapshotMeta;
+use raft_core::{LogId, SnapshotMeta};
 use raft_node_api::Cut;
 
 use crate::base::threads::cancel::CallOff;
@@ -25,6 +25,11 @@ impl View {
     /// The view of a state machine that belongs to no running group.
     pub fn of(cut: Box<dyn Cut>, meta: SnapshotMeta) -> Self {
         View { cut, meta, call_off: CallOff::default(), presence: Presence::default() }
+    }
+
+    /// The last entry that the state contains.
+    pub fn last(&self) -> LogId {
+        self.meta.last
     }
 
     /// Lets `read` read what [`StateMachine::restore`](raft_node_api::StateMachine::restore) takes.

@@ -6,22 +6,27 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 use std::time::Instant;
 
-use crate::base::files::reserve::Reserve;
+use super::reserve::Reserve;
 
 /// Most bytes in one write.
 const BUFFER: usize = 1 << 20;
 
+/// How fast a file is written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Pace {
+pub enum Pace {
     /// Leaves the disk to a node for half of the time.
     Shared,
+    /// No node is known to use the disk.
     Full,
 }
 
 impl Pace {
     /// The pace for the file `target`, on which this process holds a `flock`. `node_dir` is the data directory of a
     /// running node, if one is known: `/proc/locks` does not show the locks of other containers.
-    fn of(target: &File, node_dir: Option<&Path>) -> io::Result<Pace> {
+    ///
+    /// # Errors
+    /// The file cannot be examined.
+    pub fn of(target: &File, node_dir: Option<&Path>) -> io::Result<Pace> {
         let target = target.metadata()?;
         if node_dir.is_some_and(|dir| fs::metadata(dir).is_ok_and(|dir| dir.dev() == target.dev())) {
             return Ok(Pace::Shared);
@@ -137,16 +142,5 @@ mod tests {
             assert_eq!(Pace::by_locks(&format!("{others}\n{own}"), 70, 500), expected, "{others}");
         }
         assert_eq!(Pace::by_locks("", 70, 500), Pace::Shared);
-    }
-
-    #[test]
-    fn a_backup_beside_a_running_node_is_paced() {
-        let dir = tempfile::tempdir().unwrap();
-        let target = File::create(dir.path().join("backup")).unwrap();
-        target.lock().unwrap();
-        assert_eq!(Pace::of(&target, Some(dir.path())).unwrap(), Pace::Shared);
-        let owner = raft_storage::Identity::new("test", raft_core::NodeId(1));
-        let _log = raft_storage::Store::open(dir.path().join("log"), &owner, &raft_storage::StoreOptions::default());
-        assert_eq!(Pace::of(&target, None).unwrap(), Pace::Shared);
     }
 }

@@ -3,6 +3,7 @@
 use std::fmt;
 
 use raft_core::{LogIndex, NodeId};
+use serde::{Deserialize, Serialize};
 
 /// Why a copy has failed, for the ports without a login. It has no room for an application's text, which may quote data.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -14,6 +15,7 @@ pub enum FailureKind {
     UnknownCommand(LogIndex),
     /// The copy has stopped for another reason, and had applied this index.
     Stopped(LogIndex),
+    /// The copy cannot be opened.
     CannotOpen,
     /// The node's disk should have the copy, and does not.
     Missing,
@@ -35,7 +37,7 @@ impl fmt::Display for FailureKind {
 }
 
 /// What a node has found to be wrong with a shard.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum Trouble {
     /// All voters of the shard have lost their copies.

@@ -1,4 +1,4 @@
-//! The encoding of the small files in a data directory, which [`raft_net::durable::write`] replaces as a whole.
+//! The encoding of the small files in a data directory or a backup, which [`raft_net::durable::write`] replaces as a whole.
 
 use serde::Serialize;
 use serde::de::DeserializeOwned;
