@@ -94,11 +94,12 @@ fn shards_imports_point_one_way() {
         "troubles",
         "report",
         "handle",
-        "builder",
         "leadership",
         "placing",
-        "testing",
         "operation",
+        "admin",
+        "builder",
+        "testing",
         "tests",
     ];
     check("raft-node/shards", &layers);

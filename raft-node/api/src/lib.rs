@@ -17,6 +17,7 @@ pub mod facts;
 pub mod joining;
 pub mod kv;
 mod member;
+pub mod node_list;
 pub mod protocol;
 pub mod sessions;
 mod shard;

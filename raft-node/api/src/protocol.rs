@@ -120,7 +120,7 @@ pub enum Request {
         /// The change. Boxed, because all other requests are a third of its size, and are moved by the million.
         change: Box<MemberChange>,
     },
-    /// Send a piece of a backup. Only the program `raft-node` does that; other nodes refuse.
+    /// Send a piece of a backup. The program `raft-node`, a `Replica` and `Shards` do that; other nodes refuse.
     Backup {
         /// Of which group.
         group: GroupId,

@@ -5,6 +5,8 @@ use std::fmt;
 use raft_core::{LogIndex, NodeId};
 use serde::{Deserialize, Serialize};
 
+use crate::node_list::list;
+
 /// Why a copy has failed, for the ports without a login. It has no room for an application's text, which may quote data.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
@@ -137,43 +139,48 @@ impl Trouble {
         )
     }
 
-    /// What an operator can do. Calls stand between backticks.
+    /// What an operator can do. Commands stand between backticks.
     pub fn remedy(&self) -> &'static str {
         match self {
             Trouble::NoCopies => {
-                "Bring the shard back from a backup with `Shards::restore_shard`, or without its data with \
-                 `Shards::begin_empty`. A copy that a node has set aside may be newer: see `Shards::recover_from_older_copy`."
+                "Bring the shard back from a backup with `raft-node shards restore-shard`, or without its data with \
+                 `raft-node shards begin-empty`. A copy that a node has set aside may be newer: see \
+                 `raft-node shards recover --from-older-copy`."
             }
             Trouble::NoMajority { .. } => {
                 "Start those nodes, check the network, and see the troubles that those nodes list. Only if their copies are \
-                 lost for good, call `Shards::recover` at a node with a copy, or `Shards::restore_shard` if none is left."
+                 lost for good, run `raft-node shards recover`, or `raft-node shards restore-shard` if no copy is left."
             }
             Trouble::NoMap => {
                 "Start a majority of all nodes, or check the network. If this node was removed, stop it. If most nodes are \
-                 lost for good, `Shards::back_up_local_copies` saves its copies."
+                 lost for good, `raft-node shards backup --local` saves its copies."
             }
             Trouble::NoLeader => "See the troubles that the nodes with its other copies list.",
             Trouble::DamagedSnapshot(_) => {
-                "The copy writes a new snapshot by itself. Check the disk, and call `Shards::repair_copy` at this node. If the \
-                 shard has no majority without this copy, call `Shards::move_copy` instead."
+                "The copy writes a new snapshot by itself. Check the disk, and run `raft-node shards repair` for this node. If \
+                 the shard has no majority without this copy, run `raft-node shards move` instead."
             }
             Trouble::Failed(_) => {
-                "Fix the cause. Then call `Shards::repair_copy` at this node, which rebuilds the copy from the others. If the \
-                 shard has no majority without this copy, restart the node instead."
+                "Fix the cause. Then run `raft-node shards repair` for this node, which rebuilds the copy from the others. If \
+                 the shard has no majority without this copy, restart the node instead."
             }
             Trouble::TooFewCopies { .. } => {
-                "Start the nodes that are down, and see the troubles that the others list. For a lost node, call \
-                 `Shards::replace_node`."
+                "Start the nodes that are down, and see the troubles that the others list. For a lost node, run \
+                 `raft-node shards replace-node`."
             }
-            Trouble::OlderProgram { .. } => "Upgrade that node's program, or call `Shards::drain` for that node.",
+            Trouble::OlderProgram { .. } => {
+                "Upgrade that node's program, or run `raft-node shards drain` for that node."
+            }
             Trouble::StuckMove { .. } => {
-                "Check that these nodes run and have free space, or choose another with `Shards::move_copy`."
+                "Check that these nodes run and have free space, or choose another with `raft-node shards move`."
             }
             Trouble::Unlisted => {
-                "`Shards::recover` at this node enters the copy into the map, and `Shards::delete` deletes the shard."
+                "`raft-node shards recover` for this node enters the copy into the map, and `raft-node shards delete` deletes \
+                 the shard."
             }
             Trouble::SetAside => {
-                "It may hold commands that the recovery has lost. `Shards::discard_older_copies` at this node deletes it."
+                "It may hold commands that the recovery has lost. `raft-node shards discard-older-copies` for this node \
+                 deletes it."
             }
         }
     }
@@ -182,7 +189,6 @@ impl Trouble {
 /// Completes a sentence that begins with the name of the shard.
 impl fmt::Display for Trouble {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let list = |nodes: &[NodeId]| nodes.iter().map(NodeId::to_string).collect::<Vec<_>>().join(", ");
         match self {
             Trouble::NoCopies => f.write_str("has lost all its copies"),
             Trouble::NoMap => f.write_str("has a copy at this node, which gets no map from the home group"),

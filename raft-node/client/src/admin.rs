@@ -120,6 +120,15 @@ impl Client {
         self.ask(node, &request, Span::from_now(wait), Rules::new(Repeat::Harmless, WaitsOut::Refusals)).await
     }
 
+    /// Sends a `command` that `node` carries out itself, and of which it recognises a second copy.
+    ///
+    /// # Errors
+    /// [`Error::Timeout`] if it cannot be reached; otherwise see [`Error`].
+    pub async fn write_at(&self, node: NodeId, command: Bytes) -> Result<Bytes, Error> {
+        let request = Request::Write { group: self.inner.group, command };
+        self.ask(node, &request, self.span(), Rules::at_one_node(Repeat::Recognised, WaitsOut::Refusals)).await
+    }
+
     /// Whether `node` is one of `Shards`. Nodes of every version answer this, to every client.
     ///
     /// # Errors

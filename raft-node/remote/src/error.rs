@@ -80,6 +80,11 @@ impl ReplicaError {
     }
 }
 
+/// Runs `work` on one of the runtime's threads for blocking work.
+pub(crate) async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Result<T, ReplicaError> {
+    tokio::task::spawn_blocking(work).await.map_err(|_| ReplicaError::Stopped)
+}
+
 impl From<GivenUp> for ReplicaError {
     fn from(given_up: GivenUp) -> Self {
         let error = match given_up.failure {

@@ -20,14 +20,24 @@
 //! The nodes decide with `ReplicaBuilder::serve_clients` what each client may do. `raft-node cert client` makes the
 //! certificate. The crates `raft-node` and `raft-node-replica` re-export all that a client needs.
 //!
-//! The public modules have what a `Remote` shares with the nodes: encodings, and the pool of sessions. A client needs none
-//! of them. Their bytes stay compatible, but their items may change with any release.
+//! An administrator's `Remote` also [takes a backup](Remote::back_up), and [administers shards](Remote::admin).
+//!
+//! The public modules have what a `Remote` shares with the nodes: encodings, backups, and the pool of sessions. A client needs
+//! none of them. Their bytes stay compatible, but their items may change with any release.
 #![forbid(unsafe_code)]
 
 // Each module imports only those above it.
 mod error;
 pub mod format;
 pub mod wire;
+
+mod placement;
+mod verify;
+
+pub mod backup;
+pub mod job;
+
+mod admin;
 
 pub mod change;
 pub mod sessions;
@@ -36,10 +46,14 @@ mod changes;
 
 mod remote;
 
+pub use admin::{AdminProgress, ShardsAdmin};
 pub use change::{Change, EventError};
 pub use changes::{ChangeSource, Polled, RemoteChanges};
 pub use error::ReplicaError;
-pub use raft_core::LogIndex;
+pub use placement::{NodePlacement, Placement, ShardPlacement};
+pub use raft_core::{LogIndex, NodeId};
 pub use raft_net::{TlsIdentity, pki};
-pub use raft_node_api::ShardId;
+pub use raft_node_api::trouble::Trouble;
+pub use raft_node_api::{Backup, ShardId};
 pub use remote::{Remote, RemoteOptions};
+pub use verify::VerifyError;

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::fmt;
 use std::marker::PhantomData;
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -17,6 +18,8 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::task::JoinSet;
 
+use crate::admin::ShardsAdmin;
+use crate::backup;
 use crate::changes::{ChangeSource, Polled, RemoteChanges};
 use crate::error::ReplicaError;
 use crate::sessions::{ByClient, Pool};
@@ -229,6 +232,24 @@ impl<C, R, Q, A> Remote<C, R, Q, A> {
     /// The untyped client below, over the same connections. It is for the status and for administration.
     pub fn client(&self) -> Client {
         self.inner.client.clone()
+    }
+
+    /// The handle that administers a cluster of `Shards`, over the same connections. By default only the client `admin` may
+    /// make its calls.
+    pub fn admin(&self) -> ShardsAdmin {
+        ShardsAdmin::new(&self.inner.client)
+    }
+
+    /// Writes a backup of a `Replica` into the new file `to` on this machine, for `ReplicaBuilder::restore`. It has every
+    /// command that was acknowledged before the call. The file is private, and complete or absent. Returns its size.
+    ///
+    /// By default only the client `admin` may do this. For `Shards`, use [`admin`](Self::admin).
+    ///
+    /// # Errors
+    /// [`ReplicaError::Refused`] if this client may not, or the file exists or cannot be written.
+    /// [`ReplicaError::Unavailable`] if no node sends a whole backup.
+    pub async fn back_up(&self, to: impl AsRef<Path>) -> Result<u64, ReplicaError> {
+        backup::back_up(self.client(), to.as_ref().to_owned()).await
     }
 
     /// A stream of the changes after `index`. It goes on at another node when its node fails.

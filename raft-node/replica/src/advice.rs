@@ -1,4 +1,4 @@
-//! The calls that the messages of a [`Replica`](crate::Replica), and of a node with shards, advise.
+//! The calls and commands that the messages of a [`Replica`](crate::Replica), and of a node with shards, advise.
 
 use std::fmt::Display;
 
@@ -29,11 +29,11 @@ pub(crate) struct ForShards;
 
 impl Advice for ForShards {
     fn add_member(&self, _id: &dyn Display) -> String {
-        "`Shards::add_node`".to_owned()
+        "`raft-node shards add-node`".to_owned()
     }
 
     fn remove_member(&self, _id: NodeId) -> String {
-        "`Shards::remove_node`".to_owned()
+        "`raft-node shards remove-node`".to_owned()
     }
 
     fn replace(&self, id: NodeId) -> String {
@@ -42,14 +42,14 @@ impl Advice for ForShards {
 
     // A removal would drain the node, for which the cluster may have too few others.
     fn take_over(&self, _id: NodeId) -> String {
-        "`Shards::replace_node`".to_owned()
+        "`raft-node shards replace-node`".to_owned()
     }
 
     fn recover(&self) -> &'static str {
-        "`Shards::recover` for a shard, or `ShardsBuilder::survivor_async` for the home group"
+        "`raft-node shards recover` for a shard, or `ShardsBuilder::survivor_async` for the home group"
     }
 
     fn verify(&self) -> &'static str {
-        "`Shard::verify`"
+        "`raft-node shards verify`"
     }
 }

@@ -14,6 +14,7 @@ use raft_node_replica::{Replica, ReplicaBuilder};
 use raft_node_runtime::{GroupError, NodeSettings, StartError, Survivor};
 use tokio::sync::{Mutex, watch};
 
+use crate::admin;
 use crate::copies::Copies;
 use crate::follow::Follower;
 use crate::handle::Shards;
@@ -104,9 +105,9 @@ impl<A: Replicated> ShardsBuilder<A> {
     /// Serves [`Remote`](raft_node_replica::Remote)s, as [`ReplicaBuilder::serve_clients`] does. `allows` gets the client's
     /// name, the shard, and the call. This includes [`answer_queries`](Self::answer_queries).
     ///
-    /// The shard is `None` for an administrative call to the home group. Whatever `allows` says, no client writes the map,
-    /// changes the members of a shard, or removes or demotes a node that has copies. Every client can ask where the copies
-    /// are, and which troubles the node sees.
+    /// The shard is `None` for an administrative call to the home group. A call of a
+    /// [`ShardsAdmin`](raft_node_replica::ShardsAdmin) must be allowed there, and in each shard that it concerns. Every client can
+    /// ask where the copies are, and which troubles the node sees, without their details.
     pub fn serve_clients(
         mut self,
         allows: impl Fn(&str, Option<ShardId>, Call<'_, A::Command, <A::State as TryQueries>::Query>) -> bool
@@ -165,7 +166,11 @@ impl<A: Replicated> ShardsBuilder<A> {
         });
         route::resolve_requests(&host);
         match Follower::start(host.clone()).await {
-            Ok(follower) => Ok(Shards::new(host, follower)),
+            Ok(follower) => {
+                let shards = Shards::new(host, follower);
+                admin::serve(&shards);
+                Ok(shards)
+            }
             Err(error) => {
                 let _ = host.home.shutdown().await;
                 Err(if let GroupError::Start(error) = error { error } else { StartError::Died }.into())

@@ -4,9 +4,11 @@ use std::collections::BTreeSet;
 use std::fmt;
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::time::Duration;
 
 use raft_core::NodeId;
 use raft_node_api::ShardId;
+use raft_node_remote::Placement;
 use raft_node_replica::{Replica, ReplicaError, Replicated};
 use raft_node_runtime::cluster::trouble::Trouble;
 use raft_node_runtime::{Fatal, Raft};
@@ -16,10 +18,9 @@ use tokio::time::Instant;
 use crate::copies::CopyState;
 use crate::follow::Follower;
 use crate::host::Host;
-use crate::overview::Placement;
-use crate::report;
 use crate::shard::Shard;
 use crate::troubles::{self, Findings};
+use crate::{overview, report};
 
 /// A node that has copies of some shards, and reaches all of them. Every call works on any node.
 ///
@@ -31,6 +32,8 @@ pub struct Shards<A> {
     findings: Arc<parking_lot::Mutex<Findings>>,
     /// Locked while a new shard is placed, so that each choice knows the earlier ones.
     pub(crate) placing: Arc<Mutex<Placing>>,
+    /// For how long a call waits for the nodes while the map does not change.
+    pub(crate) wait: Duration,
 }
 
 /// What the placement of a shard keeps for the next one.
@@ -46,7 +49,12 @@ impl<A: Replicated> Shards<A> {
     pub(crate) fn new(host: Arc<Host<A>>, follower: Arc<Follower<A>>) -> Self {
         let findings = troubles::watch(host.clone(), &follower);
         report::serve(&host, findings.clone());
-        Shards { host, follower, findings, placing: Arc::default() }
+        Shards { wait: host.timeout(), host, follower, findings, placing: Arc::default() }
+    }
+
+    /// A handle whose calls [wait](Self::wait) so long.
+    pub(crate) fn waiting_for(&self, wait: Duration) -> Self {
+        Shards { wait, ..self.clone() }
     }
 
     /// The id of this node.
@@ -80,7 +88,7 @@ impl<A: Replicated> Shards<A> {
     /// # Errors
     /// [`ReplicaError::Unavailable`] if a majority of all nodes does not answer, or [`ReplicaError::Stopped`].
     pub async fn placement(&self) -> Result<Placement, ReplicaError> {
-        Ok(Placement::of(&*self.host.newest_map().await?))
+        Ok(overview::of(&*self.host.newest_map().await?))
     }
 
     /// What this node found wrong with shards at its last check, the worst first. It checks once a second. Some
@@ -123,6 +131,7 @@ impl<A> Clone for Shards<A> {
             follower: self.follower.clone(),
             findings: self.findings.clone(),
             placing: self.placing.clone(),
+            wait: self.wait,
         }
     }
 }

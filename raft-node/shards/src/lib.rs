@@ -53,19 +53,21 @@ mod report;
 
 mod handle;
 
-mod builder;
 mod leadership;
 mod placing;
-mod testing;
 
 mod operation;
+
+mod admin;
+
+mod builder;
+mod testing;
 
 #[cfg(test)]
 mod tests;
 
 pub use builder::ShardsBuilder;
 pub use handle::Shards;
-pub use overview::{NodePlacement, Placement, ShardPlacement};
 pub use raft_node_api::ShardId;
-pub use raft_node_runtime::cluster::trouble::Trouble;
+pub use raft_node_remote::{NodePlacement, Placement, ShardPlacement, Trouble};
 pub use shard::Shard;

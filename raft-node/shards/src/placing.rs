@@ -128,7 +128,7 @@ impl<A: Replicated> Shards<A> {
             let map = Arc::clone(&news.borrow_and_update().map);
             let Some(why) = lacking(&map)? else { return Ok(()) };
             let has_changed = tokio::select! {
-                changed = timeout(self.host.timeout(), news.changed()) => changed.is_ok(),
+                changed = timeout(self.wait, news.changed()) => changed.is_ok(),
                 _ = self.raft().stopped() => return Err(ReplicaError::Stopped.after(Some(&why))),
             };
             if !has_changed {

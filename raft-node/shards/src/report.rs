@@ -14,9 +14,6 @@ use crate::host::Host;
 use crate::map::Map;
 use crate::troubles::Findings;
 
-/// Most characters in the text of one problem.
-const MAX_TEXT: usize = 400;
-
 /// Has the home group answer clients from the map and the `findings`.
 pub(crate) fn serve<A: Replicated>(host: &Arc<Host<A>>, findings: Arc<Mutex<Findings>>) {
     // The host owns the home group, so that must not own the host.
@@ -53,11 +50,11 @@ fn groups(map: &Map) -> Vec<ShardGroup> {
 }
 
 fn problem(shard: ShardId, trouble: &Trouble) -> Problem {
-    let text = match trouble {
+    match trouble {
         // The reason may quote data, and every client gets the report.
-        Trouble::Failed(_) => Trouble::Failed("its log and `Shards::troubles` have the details".to_owned()).to_string(),
-        other => other.to_string().chars().take(MAX_TEXT).collect(),
-    };
-    let (kind, remedy) = (trouble.kind().to_owned(), trouble.remedy().to_owned());
-    Problem { shard, kind, text, remedy, is_outage: trouble.is_outage() }
+        Trouble::Failed(_) => {
+            Problem::of(shard, &Trouble::Failed("its log and `raft-node shards troubles` have the details".to_owned()))
+        }
+        other => Problem::of(shard, other),
+    }
 }

@@ -60,7 +60,7 @@ impl Overview {
         for (shard, trouble) in &mut overview.worst {
             if let Trouble::Failed(why) = trouble {
                 let kind = failures.get(shard).map_or_default(|kind| format!("{kind}; "));
-                *why = format!("{kind}the node's log and `Shards::troubles` have the details");
+                *why = format!("{kind}the node's log and `raft-node shards troubles` have the details");
             }
         }
         overview

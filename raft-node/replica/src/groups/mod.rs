@@ -9,8 +9,8 @@ mod members;
 use std::collections::{BTreeMap, BTreeSet};
 use std::num::NonZero;
 use std::path::PathBuf;
-use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::sync::{Arc, Weak};
 use std::{fmt, io};
 
 use futures_util::future::BoxFuture;
@@ -41,6 +41,7 @@ use crate::peers::{route, timekeeper, versions};
 pub use crate::settings::ReplicaSettings;
 pub use crate::start::StartFailure;
 use crate::start::{HomeGroup, identify};
+pub use crate::state::administration::{Administration, Administrator, Upload};
 use crate::state::home::Home;
 use crate::state::shared::Shared;
 
@@ -172,6 +173,21 @@ impl<A: Replicated> Groups<A> {
         Folder::of(&self.0.dir, group).path
     }
 
+    /// Creates the folder of a `group` that never gets a log, unless it exists. The node's next start removes it.
+    ///
+    /// # Errors
+    /// The folder cannot be created.
+    pub async fn temporary_folder(&self, group: GroupId) -> Result<PathBuf, GroupError> {
+        let folder = Folder::of(&self.0.dir, group);
+        let created = blocking(move || match folder.create(false) {
+            Err(source) if source.kind() != io::ErrorKind::AlreadyExists => {
+                Err(StartError::data_dir(&folder.path, source))
+            }
+            _ => Ok(folder.path),
+        });
+        Ok(created.await?)
+    }
+
     /// Sets what decides about a request whose group is not open here: see [`GroupService::resolve`]. Only the first call
     /// has an effect.
     ///
@@ -229,6 +245,13 @@ impl<A: Replicated> Groups<A> {
     pub async fn stop_for_setting<H: App>(home: &Replica<H>, error: AppError) {
         // It fails, since the group stops.
         let _ = home.raft().upkeep(|_: &mut Machine<H>| Err::<(), _>(Failure::Setting(error))).await;
+    }
+
+    /// Sets what carries out the jobs of administrators' clients. Until then they wait. Only the first call has an effect.
+    pub fn administer_with(&self, jobs: Weak<dyn Administration>) {
+        if let Some(home) = self.0.home.shared.home.as_ref() {
+            home.administration.get_or_init(|| jobs);
+        }
     }
 
     /// Options with the builder's snapshot policy and its settings of the protocol.

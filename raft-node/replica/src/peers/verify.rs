@@ -10,9 +10,10 @@ use raft_core::{GroupId, LogIndex, Membership, NodeId};
 use raft_node_api::facts::Facts;
 use raft_node_api::protocol::{NodeStatus, Request};
 use raft_node_api::{Consistency, RequestError};
+pub use raft_node_remote::VerifyError;
 use raft_node_runtime::Raft;
 use raft_node_runtime::cluster::route::{LONGEST_PAUSE, Repeat, Router};
-use raft_node_runtime::cluster::verify::{Checksums, against, await_checksum, await_replay, checksum, groups};
+use raft_node_runtime::cluster::verify::{Checksums, await_checksum, await_replay, checksum, groups};
 
 use super::members::settled;
 use super::status::{status_in, status_of};
@@ -20,29 +21,6 @@ use crate::application::format::Entry;
 use crate::error::ReplicaError;
 use crate::state::checksums::Mode;
 use crate::state::shared::Shared;
-
-/// Why [`Replica::verify`](crate::Replica::verify) has not found all states equal.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
-pub enum VerifyError {
-    /// The checksums differ.
-    #[error("the states differ: {}", against(groups))]
-    #[non_exhaustive]
-    Differ {
-        /// The nodes that agree with each other. The largest group comes last.
-        groups: Vec<Vec<NodeId>>,
-    },
-    /// Some members have no checksum. The others agree.
-    #[error("{}", nodes.iter().map(|(node, why)| format!("node {node} is not compared: {why}")).collect::<Vec<_>>().join("; "))]
-    #[non_exhaustive]
-    NotCompared {
-        /// These members, each with the reason.
-        nodes: BTreeMap<NodeId, String>,
-    },
-    /// The members could not be asked.
-    #[error(transparent)]
-    Replica(#[from] ReplicaError),
-}
 
 /// Has the node compute checksums once it has applied all that was committed before its start.
 pub(crate) async fn end_replay(raft: Raft, shared: Arc<Shared>) {
@@ -117,9 +95,9 @@ async fn compare<F: Future<Output = Result<NodeStatus, String>>>(
     let checksums: Checksums = join_all(members.members().into_iter().map(ask)).await.into_iter().collect();
     let groups = groups(&checksums);
     if groups.len() > 1 {
-        return Err(VerifyError::Differ { groups });
+        return Err(VerifyError::differ(groups));
     }
     let index = checksums.values().flatten().map(|(index, _)| LogIndex(*index)).next();
     let nodes: BTreeMap<_, _> = checksums.into_iter().filter_map(|(node, found)| Some((node, found.err()?))).collect();
-    index.filter(|_| nodes.is_empty()).ok_or(VerifyError::NotCompared { nodes })
+    index.filter(|_| nodes.is_empty()).ok_or_else(|| VerifyError::not_compared(nodes))
 }

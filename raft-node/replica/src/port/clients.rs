@@ -8,6 +8,7 @@
 //! If the application has [quick](crate::App::is_quick) commands, the node's loop serves a few short commands itself, which
 //! saves the way to the task and back. Otherwise the application's code never runs on the loop.
 
+mod admin;
 mod forwarded;
 mod reads;
 mod shards;
@@ -19,7 +20,9 @@ use std::sync::Arc;
 use bytes::Bytes;
 use raft_node_api::protocol::{Request, Response};
 use raft_node_api::{Consistency, RequestError};
-use raft_node_remote::wire;
+use raft_node_remote::{job, wire};
+use raft_node_runtime::audit;
+use raft_node_runtime::backups::Backups;
 use raft_node_runtime::cluster::route::Router;
 use raft_node_runtime::cluster::status::shards::{QUERY, is_query};
 use raft_node_runtime::server::{Batch, Ticket, carry_out};
@@ -60,6 +63,8 @@ pub(crate) struct Clients<A> {
     rights: Rights<A>,
     owners: Owners,
     versions: Gate,
+    /// Members get backups, too.
+    pub(super) backups: Arc<Backups>,
     runtime: Handle,
 }
 
@@ -74,6 +79,7 @@ impl<A: Application> Clients<A> {
             rights,
             owners: Owners::default(),
             versions: Gate::default(),
+            backups: Arc::default(),
             runtime,
         })
     }
@@ -87,6 +93,7 @@ impl<A: Application> Clients<A> {
         matches!(request, Request::Write { .. })
             || is_remote(request)
             || is_query(request)
+            || job::ask_in(request).is_some()
             || admin_call(request).is_some() && !self.caller(caller).is_member()
     }
 
@@ -137,6 +144,10 @@ impl<A: Application> Clients<A> {
                 continue;
             }
             match request {
+                _ if let Some(ask) = job::ask_in(&request) => {
+                    self.runtime.spawn(self.clone().answer_ask(ticket, ask.clone()));
+                }
+                Request::Backup { piece, .. } => self.send_backup(ticket, piece),
                 Request::Write { command, .. } if wire::is_remote(&command) => writes.push((ticket, command)),
                 Request::Write { command, .. } if is_member => forwarded.push((ticket, command)),
                 Request::Read { query, consistency, .. } if query == QUERY => {
@@ -171,8 +182,13 @@ impl<A: Application> Clients<A> {
         {
             return refuse(ticket, refusal);
         }
-        if let Err(refusal) = self.rights.check_admin(self.caller(ticket.caller()), admin) {
+        let by = admin::requester(&ticket);
+        if let Err(refusal) = self.authorize(by, admin, None, admin.action()) {
             return refuse(ticket, refusal);
+        }
+        // A change of the members has a line of its own. A follower sends the other calls for the leader on.
+        if admin == Admin::Snapshot || admin != Admin::ChangeMembers && self.leads() {
+            audit::call(by, &format!("{}{}", admin.action(), self.caller(ticket.caller()).place()));
         }
         match request {
             Request::Member { change, .. } if self.shared.home.is_some() => {
@@ -207,8 +223,9 @@ fn admin_call(request: &Request) -> Option<Admin> {
         Request::Member { .. } => Some(Admin::ChangeMembers),
         Request::Transfer { .. } => Some(Admin::TransferLeadership),
         Request::Snapshot { .. } => Some(Admin::Snapshot),
-        // A client needs the first two to find the members, and to stay with its cluster. No client gets a backup.
-        Request::Read { .. } | Request::Status { .. } | Request::Backup { .. } | Request::Bootstrap { .. } => None,
+        Request::Backup { .. } => Some(Admin::Backup),
+        // A client needs the first two to find the members, and to stay with its cluster.
+        Request::Read { .. } | Request::Status { .. } | Request::Bootstrap { .. } => None,
     }
 }
 

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use futures_util::future::BoxFuture;
 use raft_core::{GroupId, LogIndex};
 use raft_net::{ClientConnection, harmless};
+use raft_node_api::ShardId;
 use raft_node_api::protocol::DEFAULT_ADMINISTRATOR;
 use raft_node_remote::wire;
 use serde::Serialize;
@@ -114,6 +115,9 @@ pub enum Call<'a, Command, Query> {
 }
 
 /// An administrative [`Call`].
+///
+/// For a call of a [`ShardsAdmin`](crate::ShardsAdmin), the closure is asked first without a shard. It is then asked for the
+/// shard that the call names, or for each shard in a backup. All answers must allow the call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Admin {
@@ -126,6 +130,45 @@ pub enum Admin {
     Snapshot,
     /// Has all members compute a checksum of their state.
     Verify,
+    /// Takes a backup, **which shows the whole state**.
+    Backup,
+    /// Reads the placement of shards, or a node's troubles with their details, which may quote the application's data.
+    Inspect,
+    /// Creates a shard.
+    CreateShard,
+    /// Deletes a shard for good.
+    DeleteShard,
+    /// Moves one copy of a shard, drains or undrains a node, or balances the copies.
+    MoveCopies,
+    /// Adds, replaces or removes a node of `Shards`, and moves its copies.
+    ChangeNodes,
+    /// Rebuilds one copy of a shard from the others.
+    Repair,
+    /// Lets a shard that has no majority go on from one copy or from none, or discards the copies from before that.
+    Recover,
+    /// Restores shards from a backup that the client uploads.
+    Restore,
+}
+
+impl Admin {
+    /// Completes the sentence "the client may not ...".
+    pub(crate) fn action(self) -> &'static str {
+        match self {
+            Admin::ChangeMembers => "change the members",
+            Admin::TransferLeadership => "transfer leadership",
+            Admin::Snapshot => "ask for a snapshot",
+            Admin::Verify => "ask for checksums",
+            Admin::Backup => "take a backup",
+            Admin::Inspect => "inspect the shards",
+            Admin::CreateShard => "create this shard",
+            Admin::DeleteShard => "delete this shard",
+            Admin::MoveCopies => "move copies",
+            Admin::ChangeNodes => "add, replace or remove nodes",
+            Admin::Repair => "repair this copy",
+            Admin::Recover => "recover this shard",
+            Admin::Restore => "restore a backup",
+        }
+    }
 }
 
 /// The query type of an application's state.
@@ -142,6 +185,11 @@ impl Caller<'_> {
     /// A member calls on behalf of its own program, so it needs no rights.
     pub(crate) fn is_member(&self) -> bool {
         ClientConnection::node_named(self.name).is_some()
+    }
+
+    /// Names the shard at the end of a sentence. Empty for any other group.
+    pub(crate) fn place(&self) -> String {
+        ShardId::of(self.group).map_or_default(|(shard, _)| format!(" (in shard {shard})"))
     }
 }
 
@@ -316,16 +364,13 @@ where
             Call::Submit(_) => "submit this command",
             Call::Query(_) => "ask this query",
             Call::Watch => "read the changes",
-            Call::Admin(Admin::ChangeMembers) => "change the members",
-            Call::Admin(Admin::TransferLeadership) => "transfer leadership",
-            Call::Admin(Admin::Snapshot) => "ask for a snapshot",
-            Call::Admin(Admin::Verify) => "ask for checksums",
+            Call::Admin(admin) => admin.action(),
         };
         let Caller { name, group } = caller;
         if caller.is_member() || guarded("the closure of `serve_clients`", || Ok((self.allows)(name, group, call)))? {
             return Ok(());
         }
-        Err(ReplicaError::Refused(format!("client `{name}` may not {what}")))
+        Err(ReplicaError::Refused(format!("client `{name}` may not {what}{}", caller.place())))
     }
 }
 

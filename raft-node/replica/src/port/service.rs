@@ -6,7 +6,6 @@ use futures_util::future::BoxFuture;
 use raft_core::GroupId;
 use raft_net::ClientConnection;
 use raft_node_api::protocol::{Request, Response};
-use raft_node_runtime::backups::Backups;
 use raft_node_runtime::cluster::route::Router;
 use raft_node_runtime::server::{Batch, GroupService, ServiceStatus, Ticket, carry_out, without_shards};
 
@@ -20,12 +19,11 @@ pub(crate) struct ReplicaService<A> {
     router: Arc<Router>,
     shared: Arc<Shared>,
     clients: Arc<Clients<A>>,
-    backups: Arc<Backups>,
 }
 
 impl<A> ReplicaService<A> {
     pub(crate) fn new(router: Arc<Router>, shared: Arc<Shared>, clients: Arc<Clients<A>>) -> Arc<Self> {
-        Arc::new(ReplicaService { router, shared, clients, backups: Arc::default() })
+        Arc::new(ReplicaService { router, shared, clients })
     }
 }
 
@@ -70,8 +68,8 @@ impl<A: Application> ReplicaService<A> {
                 return None;
             }
             Request::Read { query, .. } => self.shared.home.as_ref().and_then(|home| home.answer_peer(query)),
-            // For the node that backs up all shards. A backup would show a client the whole state.
-            _ => self.backups.handle(&self.router.raft, ticket.caller(), &request),
+            // For the node that backs up all shards.
+            _ => self.clients.backups.handle(&self.router.raft, ticket.caller(), &request),
         };
         let Some(response) = later else { return Some((ticket, request)) };
         ticket.respond_later(response);
@@ -95,7 +93,7 @@ impl<A: Application> ReplicaService<A> {
         let end_backups = async {
             let mut leader = router.raft.leader();
             while leader.changed().await.is_ok() {}
-            self.backups.stop();
+            self.clients.backups.stop();
         };
         tokio::join!(
             end_backups,

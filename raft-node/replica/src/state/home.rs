@@ -1,13 +1,14 @@
 //! What the home group of a node knows of the shards beside it.
 
 use std::sync::atomic::{AtomicU32, Ordering};
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, OnceLock, Weak};
 
 use futures_util::future::BoxFuture;
 use raft_core::GroupId;
 use raft_node_api::protocol::{Request, Response};
 use raft_node_runtime::cluster::status::shards::Report;
 
+use super::administration::Administration;
 use crate::error::ReplicaError;
 
 type Resolver = Box<dyn Fn(&Request) -> Result<GroupId, Response> + Send + Sync>;
@@ -18,10 +19,11 @@ pub(crate) struct Home {
     /// Of the shards' application.
     pub(crate) version: u32,
     pub(crate) required_version: RequiredVersion,
-    /// These three are set once the node follows its map. The home group answers at the port before that.
+    /// These four are set once the node follows its map. The home group answers at the port before that.
     pub(crate) resolver: OnceLock<Resolver>,
     pub(crate) reporter: OnceLock<Reporter>,
     pub(crate) peer_queries: OnceLock<PeerQueries>,
+    pub(crate) administration: OnceLock<Weak<dyn Administration>>,
 }
 
 /// The highest version that a copy on this node has required since the node's start. Clones share it.
@@ -36,6 +38,7 @@ impl Home {
             resolver: OnceLock::new(),
             reporter: OnceLock::new(),
             peer_queries: OnceLock::new(),
+            administration: OnceLock::new(),
         }
     }
 
@@ -52,8 +55,16 @@ impl Home {
 
     /// By the map that this node has applied.
     pub(crate) fn report(&self) -> Result<Report, ReplicaError> {
-        self.reporter.get().ok_or_else(|| ReplicaError::Unavailable("the node is starting".to_owned()))?()
+        self.reporter.get().ok_or_else(starting)?()
     }
+
+    pub(crate) fn administration(&self) -> Result<Arc<dyn Administration>, ReplicaError> {
+        self.administration.get().ok_or_else(starting)?.upgrade().ok_or(ReplicaError::Stopped)
+    }
+}
+
+fn starting() -> ReplicaError {
+    ReplicaError::Unavailable("the node is starting".to_owned())
 }
 
 impl RequiredVersion {

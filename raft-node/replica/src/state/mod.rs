@@ -1,5 +1,6 @@
 //! What the state machine of a replica shares with its handle and its port: the clock, events, changes and reads.
 
+pub(crate) mod administration;
 pub(crate) mod checksums;
 pub(crate) mod clock;
 pub(crate) mod events;

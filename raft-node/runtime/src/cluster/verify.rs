@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 
 use raft_core::NodeId;
 use raft_node_api::facts::Facts;
+pub use raft_node_api::node_list::{against, list};
 use raft_node_api::protocol::NodeStatus;
 
 /// Time between two questions to a node.
@@ -72,13 +73,4 @@ pub fn groups(checksums: &Checksums) -> Vec<Vec<NodeId>> {
     let mut groups: Vec<_> = groups.into_values().collect();
     groups.sort_by_key(|nodes| (nodes.len(), nodes.first().copied()));
     groups
-}
-
-/// `node 2 against node 1, 3`.
-pub fn against(groups: &[Vec<NodeId>]) -> String {
-    groups.iter().map(|nodes| format!("node {}", list(nodes))).collect::<Vec<_>>().join(" against ")
-}
-
-pub fn list<'a>(nodes: impl IntoIterator<Item = &'a NodeId>) -> String {
-    nodes.into_iter().map(ToString::to_string).collect::<Vec<_>>().join(", ")
 }

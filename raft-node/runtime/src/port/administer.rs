@@ -26,11 +26,7 @@ pub(super) fn administer(raft: &Arc<Raft>, request: Request, by: Requester<'_>, 
         Request::Transfer { to, .. } => transfer(raft.clone(), to, id, sink.clone()),
         Request::Snapshot { .. } => snapshot(raft.clone(), id, sink.clone()),
         // The admission of a program's own service may let clients read only a part of the state.
-        Request::Backup { .. } => {
-            refuse(
-                "this node sends no backups: its own program makes them, with `Replica::back_up` or `Shards::back_up`",
-            );
-        }
+        Request::Backup { .. } => refuse("this node sends no backups: its own program makes them"),
         Request::Bootstrap { .. } => refuse("this node is bootstrapped by its own program, and not on request"),
         Request::Write { .. } | Request::Read { .. } | Request::Status { .. } => {
             refuse("this request administers nothing");

@@ -116,6 +116,11 @@ impl Ticket {
         &self.origin.caller.name
     }
 
+    /// The address from which the caller has connected.
+    pub fn address(&self) -> SocketAddr {
+        self.origin.caller.address
+    }
+
     /// Waits for one of the few turns that the caller has for long work, on all its connections together.
     pub async fn turn(&self) -> Option<OwnedSemaphorePermit> {
         self.origin.caller.sink.allowance().turns.clone().acquire_owned().await.ok()

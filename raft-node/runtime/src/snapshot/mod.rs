@@ -22,5 +22,3 @@ mod removal;
 pub(crate) mod source;
 mod staging;
 pub(crate) mod writers;
-
-pub(crate) use self::removal::remove;

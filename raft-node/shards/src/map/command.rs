@@ -108,7 +108,8 @@ pub enum MapError {
     #[error("shard {0} is yet to be restored from a backup: repeat that restore")]
     Restoring(ShardId),
     #[error(
-        "the id of shard {0} is in use, or was: restore the backup in a new cluster, or one shard with `restore_shard`"
+        "the id of shard {0} is in use, or was: restore the backup in a new cluster, or one shard with \
+         `raft-node shards restore-shard`"
     )]
     Used(ShardId),
     #[error("a shard has 1 to {MAX_COPIES} copies, each on another node")]

@@ -3,38 +3,70 @@
 //! A node without a map can still write its own copies.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::fs::File;
 use std::io::{self, Write};
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
-use raft_core::{GroupId, LogIndex, NodeId};
+use raft_core::{GroupId, LogId, LogIndex, NodeId};
 use raft_node_api::ShardId;
 use raft_node_api::protocol::{BackupPiece, Request};
 use raft_node_client::Forwarder;
 use raft_node_client::retry::judge;
+use raft_node_remote::backup::folder::{self, Listed, Manifest, NewFolder};
+use raft_node_remote::backup::{Copied, CopyError, Download};
+use raft_node_remote::job::Saved;
 use raft_node_replica::{ReplicaError, Replicated};
-use raft_node_runtime::{Backup, NewBackup, open_backup, write_backup};
+use raft_node_runtime::{Backup, open_backup, read_state, write_backup, write_state};
 use tokio::runtime::Handle;
 use tokio::time::{Instant, sleep, timeout_at};
 
-use super::folder::{self, Listed, Manifest, NewFolder};
 use super::scratch::{Scratch, with_scratch};
+use super::transfer::Transfer;
 use super::waiting::{PAUSE, blocking, failed};
 use crate::handle::Shards;
 use crate::map::{MAX_COPIES, Map, MapError};
 
-/// Shards that are fetched at a time.
+/// Shards that are fetched at a time into a folder.
 const AT_A_TIME: usize = 4;
 /// How long a node may take for a piece, before another copy is asked.
 const PIECE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Why one attempt at a shard has failed.
-enum Failure {
-    /// Another copy, or a later attempt, may do.
-    Source(String),
-    Disk(io::Error),
+/// Where the files of a backup go.
+#[derive(Clone)]
+pub(crate) enum Destination {
+    Folder(Arc<NewFolder>),
+    /// An administrator's client, which writes them into such a folder.
+    Client(Arc<Transfer>),
+}
+
+impl Destination {
+    /// Fails unless each of the `shards` may go there.
+    fn admit(&self, shards: &[ShardId]) -> Result<(), ReplicaError> {
+        let Destination::Client(transfer) = self else { return Ok(()) };
+        shards.iter().copied().try_for_each(&transfer.client.check_shard)
+    }
+
+    /// Has `source` write the file of a `shard`. Blocks the thread.
+    fn write<T>(
+        &self,
+        shard: ShardId,
+        source: impl FnOnce(&mut dyn Write) -> io::Result<T>,
+    ) -> Result<Copied<T>, CopyError> {
+        match self {
+            Destination::Folder(folder) => folder.write(shard, source),
+            Destination::Client(transfer) => transfer.send(shard, source),
+        }
+    }
+
+    fn unwritten(&self, error: &io::Error) -> ReplicaError {
+        match self {
+            Destination::Folder(folder) => folder.unwritten(error),
+            Destination::Client(_) => ReplicaError::Unavailable(format!("the backup was not sent: {error}")),
+        }
+    }
 }
 
 impl<A: Replicated> Shards<A> {
@@ -61,23 +93,31 @@ impl<A: Replicated> Shards<A> {
         to: impl AsRef<Path>,
         left_out: impl IntoIterator<Item = ShardId>,
     ) -> Result<BTreeMap<ShardId, Backup>, ReplicaError> {
-        let left_out: BTreeSet<_> = left_out.into_iter().collect();
+        let left_out = left_out.into_iter().collect();
+        let folder = NewFolder::begin(to.as_ref()).await?;
+        let saved = self.save_all(&Destination::Folder(folder.clone()), &left_out).await?;
+        folder.end(saved.manifest).await.map(|()| saved.shards)
+    }
+
+    pub(crate) async fn save_all(&self, to: &Destination, left_out: &BTreeSet<ShardId>) -> Result<Saved, ReplicaError> {
         let map = self.host.newest_map().await?;
         let mut pending = map.restore.iter().flat_map(|restore| restore.pending.iter());
         if let Some(shard) = pending.find(|shard| !left_out.contains(shard)) {
             return Err(ReplicaError::Refused(format!("shard {shard} is yet to be restored")));
         }
-        check_listed(&map, &left_out)?;
-        let new = create(to.as_ref()).await?;
+        check_listed(&map, left_out)?;
         let shards: Vec<ShardId> = map.shards.keys().copied().filter(|shard| !left_out.contains(shard)).collect();
-        let saved = stream::iter(shards).map(|shard| self.save(shard, new.clone()));
-        let saved: Vec<_> = saved.buffer_unordered(AT_A_TIME).try_collect().await?;
+        to.admit(&shards)?;
+        let at_a_time = if matches!(to, Destination::Folder(_)) { AT_A_TIME } else { 1 };
+        let saved = stream::iter(shards).map(|shard| self.save(shard, to.clone()));
+        let saved: Vec<_> = saved.buffer_unordered(at_a_time).try_collect().await?;
 
         let mut files = Vec::new();
-        for (shard, backup, checksum) in saved {
+        for (shard, Copied { value: last, bytes, checksum }) in saved {
+            let backup = Backup { last, bytes, may_be_stale: false };
             files.push((shard, backup, Listed { copies: map.entry(shard)?.wanted.len(), checksum }));
         }
-        finish(new, &map, map.shard_count, files).await
+        Ok(list(&map, map.shard_count, files))
     }
 
     /// Writes this node's own copies of these `shards` into the new folder `to`, for [`restore`](Self::restore) or
@@ -94,21 +134,28 @@ impl<A: Replicated> Shards<A> {
         to: impl AsRef<Path>,
         shards: impl IntoIterator<Item = ShardId>,
     ) -> Result<BTreeMap<ShardId, Backup>, ReplicaError> {
-        let shards: BTreeSet<_> = shards.into_iter().collect();
-        let new = create(to.as_ref()).await?;
-        let map = self.host.map();
-        let mut files = Vec::new();
-        for shard in shards.into_iter().filter(|shard| !map.deleted.contains(shard)) {
-            files.extend(self.save_local(shard, new.clone()).await?.map(|(backup, listed)| (shard, backup, listed)));
-        }
-        finish(new, &map, self.host.groups.stored_shard_count(), files).await
+        let shards = shards.into_iter().collect();
+        let folder = NewFolder::begin(to.as_ref()).await?;
+        let saved = self.save_local_copies(&Destination::Folder(folder.clone()), shards).await?;
+        folder.end(saved.manifest).await.map(|()| saved.shards)
     }
 
-    async fn save_local(
+    pub(crate) async fn save_local_copies(
         &self,
-        shard: ShardId,
-        folder: Arc<NewFolder>,
-    ) -> Result<Option<(Backup, Listed)>, ReplicaError> {
+        to: &Destination,
+        shards: BTreeSet<ShardId>,
+    ) -> Result<Saved, ReplicaError> {
+        let map = self.host.map();
+        let shards: Vec<_> = shards.into_iter().filter(|shard| !map.deleted.contains(shard)).collect();
+        to.admit(&shards)?;
+        let mut files = Vec::new();
+        for shard in shards {
+            files.extend(self.save_local(shard, to.clone()).await?.map(|(backup, listed)| (shard, backup, listed)));
+        }
+        Ok(list(&map, self.host.groups.stored_shard_count(), files))
+    }
+
+    async fn save_local(&self, shard: ShardId, to: Destination) -> Result<Option<(Backup, Listed)>, ReplicaError> {
         let stored = self.host.copies.generations(shard);
         if stored.is_empty() {
             return Err(MapError::NoCopy { shard, node: self.id() }.into());
@@ -123,20 +170,30 @@ impl<A: Replicated> Shards<A> {
         let Some((_, generation)) = candidates.into_iter().max() else { return Ok(None) };
         let wanted = self.host.map().shards.get(&shard).map(|entry| entry.wanted.len());
         let save = move |scratch: Scratch<A>| async move {
-            let file = folder::file_of(&folder.part, shard);
+            let file = match &to {
+                Destination::Folder(folder) => folder.file_of(shard),
+                Destination::Client(_) => scratch.file(),
+            };
             let backup = scratch.save_copy(generation, &file).await?;
             drop(held);
             let listed = blocking(move || {
-                let voters = open_backup(&file).map_err(io::Error::other)?.0.membership.voters().len();
-                Ok(Listed { copies: wanted.unwrap_or(voters).clamp(1, MAX_COPIES), checksum: folder::checksum(&file)? })
+                let listed = || {
+                    let voters = open_backup(&file).map_err(io::Error::other)?.0.membership.voters().len();
+                    let checksum = folder::checksum(&file)?;
+                    if let Destination::Client(transfer) = &to {
+                        transfer.send(shard, |out| io::copy(&mut File::open(&file)?, out)).map_err(io::Error::other)?;
+                    }
+                    Ok(Listed { copies: wanted.unwrap_or(voters).clamp(1, MAX_COPIES), checksum })
+                };
+                listed().map_err(|error| to.unwritten(&error))
             });
-            Ok(Some((backup, listed.await?.map_err(|error| unwritten(&folder.part, &error))?)))
+            Ok(Some((backup, listed.await??)))
         };
         with_scratch(&self.host, shard, save).await
     }
 
-    /// Tries each copy in turn. Returns the shard with what its file has, and the file's checksum.
-    async fn save(&self, shard: ShardId, folder: Arc<NewFolder>) -> Result<(ShardId, Backup, u32), ReplicaError> {
+    /// Tries each copy in turn. Returns the shard, and its file with the last entry in it.
+    async fn save(&self, shard: ShardId, to: Destination) -> Result<(ShardId, Copied<LogId>), ReplicaError> {
         let end = Instant::now() + self.host.timeout();
         let mut why = "it has no copy".to_owned();
         loop {
@@ -146,15 +203,15 @@ impl<A: Replicated> Shards<A> {
             let connected = self.host.connected();
             holders.sort_by_key(|node| (*node != self.id(), !connected.contains(node)));
             for node in holders {
-                match self.save_from(node, shard, entry.generation, folder.clone()).await? {
-                    Ok((backup, checksum)) => return Ok((shard, backup, checksum)),
-                    Err(Failure::Source(failure)) => why = failure,
-                    Err(Failure::Disk(error)) => return Err(unwritten(&folder.part, &error)),
+                match self.save_from(node, shard, entry.generation, to.clone()).await? {
+                    Ok(copied) => return Ok((shard, copied)),
+                    Err(CopyError::Source(error)) => why = error.to_string(),
+                    Err(CopyError::Target(error)) => return Err(to.unwritten(&error)),
                 }
             }
             if Instant::now() >= end {
                 return Err(ReplicaError::Unavailable(format!(
-                    "no copy of shard {shard} gives a backup: {why}; `back_up_except` leaves a shard out"
+                    "no copy of shard {shard} gives a backup: {why}; `--except` or `back_up_except` leaves a shard out"
                 )));
             }
             sleep(PAUSE).await;
@@ -166,12 +223,12 @@ impl<A: Replicated> Shards<A> {
         node: NodeId,
         shard: ShardId,
         generation: u32,
-        folder: Arc<NewFolder>,
-    ) -> Result<Result<(Backup, u32), Failure>, ReplicaError> {
+        to: Destination,
+    ) -> Result<Result<Copied<LogId>, CopyError>, ReplicaError> {
         if node != self.id() {
             let forwarder = self.host.groups.home_router().forwarder.clone();
             let source = RemoteCopy { forwarder, runtime: Handle::current(), node, group: shard.group(generation) };
-            return blocking(move || write(&folder, shard, |out| source.fetch(out))).await;
+            return blocking(move || to.write(shard, |out| source.fetch(out))).await;
         }
         let view = async {
             let (_, copy) = self.host.copies.get(shard).filter(|(open, _)| *open == generation)?;
@@ -179,9 +236,10 @@ impl<A: Replicated> Shards<A> {
             copy.raft().view().await.ok()
         };
         let Some(view) = view.await else {
-            return Ok(Err(Failure::Source("the copy at this node is not up to date".to_owned())));
+            return Ok(Err(CopyError::Source(io::Error::other("the copy at this node is not up to date"))));
         };
-        blocking(move || write(&folder, shard, |out| write_backup(view, out))).await
+        let last = view.last();
+        blocking(move || to.write(shard, |out| write_backup(view, out).map(|()| last))).await
     }
 }
 
@@ -197,67 +255,11 @@ fn check_listed(map: &Map, left_out: &BTreeSet<ShardId>) -> Result<(), MapError>
     Ok(())
 }
 
-async fn create(to: &Path) -> Result<Arc<NewFolder>, ReplicaError> {
-    let path = to.to_owned();
-    blocking(move || NewFolder::create(&path)).await?.map(Arc::new).map_err(|error| unwritten(to, &error))
-}
-
-/// Lists the `files` in the `folder`, and gives it its name.
-async fn finish(
-    folder: Arc<NewFolder>,
-    map: &Map,
-    shard_count: Option<u32>,
-    files: Vec<(ShardId, Backup, Listed)>,
-) -> Result<BTreeMap<ShardId, Backup>, ReplicaError> {
+/// Makes the manifest for these `files`.
+fn list(map: &Map, shard_count: Option<u32>, files: Vec<(ShardId, Backup, Listed)>) -> Saved {
     let shards = files.iter().map(|(shard, _, listed)| (*shard, *listed)).collect();
     let manifest = Manifest { id: rand::random(), shards, deleted: map.deleted.iter().collect(), shard_count };
-    blocking(move || folder.finish(&manifest).map_err(|error| unwritten(&folder.part, &error))).await??;
-    Ok(files.into_iter().map(|(shard, backup, _)| (shard, backup)).collect())
-}
-
-fn unwritten(path: &Path, error: &io::Error) -> ReplicaError {
-    ReplicaError::Refused(format!("cannot write the backup {}: {error}", path.display()))
-}
-
-/// Has `source` write the file of a shard, checks the file, and makes it durable.
-fn write(
-    folder: &NewFolder,
-    shard: ShardId,
-    source: impl FnOnce(&mut dyn Write) -> io::Result<()>,
-) -> Result<(Backup, u32), Failure> {
-    let file = NewBackup::create(&folder::file_of(&folder.part, shard));
-    let file = file.map_err(|error| Failure::Disk(io::Error::other(error)))?;
-    let mut disk_error = None;
-    let mut source_error = None;
-    let filled = file.fill(None, |out| {
-        source_error = source(&mut Noting { out, error: &mut disk_error }).err();
-        Ok(())
-    });
-    disk_error.map_or(filled, Err).map_err(Failure::Disk)?;
-    let checked = source_error.map_or(Ok(()), Err).and_then(|()| {
-        let (meta, mut state) = open_backup(file.part()).map_err(io::Error::other)?;
-        io::copy(&mut state, &mut io::sink()).map(|_| meta.last)
-    });
-    let last = checked.map_err(|error| Failure::Source(error.to_string()))?;
-    let checksum = folder::checksum(file.part()).map_err(Failure::Disk)?;
-    let bytes = file.finish_with(|_| Ok(())).map_err(Failure::Disk)?;
-    Ok((Backup { last, bytes, may_be_stale: false }, checksum))
-}
-
-/// Keeps the error of `out`, to tell it from those of what writes.
-struct Noting<'a> {
-    out: &'a mut dyn Write,
-    error: &'a mut Option<io::Error>,
-}
-
-impl Write for Noting<'_> {
-    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        self.out.write_all(bytes).map(|()| bytes.len()).map_err(|error| self.error.insert(error).kind().into())
-    }
-
-    fn flush(&mut self) -> io::Result<()> {
-        Ok(())
-    }
+    Saved { manifest: manifest.encode(), shards: files.into_iter().map(|(shard, backup, _)| (shard, backup)).collect() }
 }
 
 /// The copy of a shard at another node.
@@ -269,18 +271,17 @@ struct RemoteCopy {
 }
 
 impl RemoteCopy {
-    /// Blocks the calling thread.
-    fn fetch(&self, out: &mut dyn Write) -> io::Result<()> {
-        let mut piece = BackupPiece::first(rand::random(), false);
-        loop {
+    /// Verifies the backup while it passes, and returns its last entry. Blocks the calling thread.
+    fn fetch(&self, out: &mut dyn Write) -> io::Result<LogId> {
+        let download = Download::begin(BackupPiece::first(rand::random(), false), |piece| {
             let request = Request::Backup { group: self.group, piece };
             let asked = self.forwarder.ask(self.node, &request, Instant::now() + PIECE_TIMEOUT);
-            let bytes = judge(self.node, self.runtime.block_on(asked)).map_err(io::Error::other)?;
-            if bytes.is_empty() {
-                return Ok(());
-            }
-            out.write_all(&bytes)?;
-            piece = piece.next();
-        }
+            judge(self.node, self.runtime.block_on(asked))
+        });
+        let name = format!("the backup from node {}", self.node);
+        let (meta, mut state) =
+            read_state(download.map_err(io::Error::other)?, name.as_ref()).map_err(io::Error::other)?;
+        let last = meta.last;
+        write_state(meta, &mut state, out).map(|()| last)
     }
 }

@@ -1,11 +1,11 @@
 //! What an operator does with a cluster of shards: repair, replace, back up, restore and recover.
 
 // Each module imports only those above it.
-mod folder;
 mod waiting;
 
 pub(crate) mod scratch;
 mod survey;
+mod transfer;
 
 mod renewal;
 
@@ -14,3 +14,7 @@ mod create;
 mod recover;
 mod repair;
 mod restore;
+
+pub(crate) use backup::Destination;
+pub(crate) use restore::Origin;
+pub(crate) use transfer::Transfer;

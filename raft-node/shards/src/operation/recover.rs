@@ -2,6 +2,7 @@
 
 use std::cmp::Ordering;
 
+use raft_core::NodeId;
 use raft_node_api::ShardId;
 use raft_node_replica::{ReplicaError, Replicated};
 
@@ -21,7 +22,11 @@ enum Source {
 }
 
 fn better_copy(shard: ShardId, Best { node, runs }: Best) -> ReplicaError {
-    let advice = if runs { "" } else { ". If that fails, give its last commands up with `recover_from_older_copy`" };
+    let advice = if runs {
+        ""
+    } else {
+        ". If that fails, give its last commands up with `--from-older-copy` (`recover_from_older_copy`)"
+    };
     ReplicaError::Refused(format!("node {node} has the best copy of shard {shard}: recover it there{advice}"))
 }
 
@@ -49,6 +54,20 @@ impl<A: Replicated> Shards<A> {
     /// As for `recover`, except that the copy may be of any generation, and older than a failed one.
     pub async fn recover_from_older_copy(&self, shard: ShardId, copies: usize) -> Result<(), ReplicaError> {
         self.recover_from(shard, copies, Source::MayBeOlder).await
+    }
+
+    /// The node at which to [`recover`](Self::recover) a shard: that with the newest copy. `None` if no node that answers
+    /// has a copy of the present generation. This asks the nodes as `recover` does, and changes nothing.
+    ///
+    /// # Errors
+    /// [`ReplicaError::Refused`] if there is no such shard, a majority of it runs, or a node runs that this node cannot ask.
+    pub async fn best_copy(&self, shard: ShardId) -> Result<Option<NodeId>, ReplicaError> {
+        let map = self.host.newest_map().await?;
+        if map.unlisted_holders(shard).next().is_none() {
+            map.entry(shard)?;
+        }
+        let survey = self.host.survey(&map, shard, map.generation_of(shard)).await?;
+        Ok(survey.best(self.id()).map(|best| best.node))
     }
 
     async fn recover_from(&self, shard: ShardId, copies: usize, allowed: Source) -> Result<(), ReplicaError> {
@@ -101,7 +120,8 @@ impl<A: Replicated> Shards<A> {
     ) -> Result<u32, ReplicaError> {
         let Some(source) = stored.iter().copied().rfind(|generation| *generation < present) else {
             return Err(ReplicaError::Refused(format!(
-                "no node that answers has a copy of shard {shard}: start one that has, or call `restore_shard` or `begin_empty`"
+                "no node that answers has a copy of shard {shard}: start one that has, or run \
+                 `raft-node shards restore-shard` or `raft-node shards begin-empty`"
             )));
         };
         // The generation may have begun to serve during the survey.
@@ -109,7 +129,8 @@ impl<A: Replicated> Shards<A> {
         if source < served.min(present) && allowed == Source::Newest {
             return Err(ReplicaError::Refused(format!(
                 "this node's copy of shard {shard} is of generation {source}, and lacks all that generation {served} has \
-                 acknowledged: start a node with a newer copy, or give those commands up with `recover_from_older_copy`"
+                 acknowledged: start a node with a newer copy, or give those commands up with `--from-older-copy` \
+                 (`recover_from_older_copy`)"
             )));
         }
         Ok(source)

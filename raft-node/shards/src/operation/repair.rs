@@ -84,7 +84,7 @@ impl<A: Replicated> Shards<A> {
     async fn wait_for_vote(&self, shard: ShardId, node: NodeId) -> Result<(), ReplicaError> {
         let forwarder = &self.host.groups.home_router().forwarder;
         let mut news = self.host.known.subscribe();
-        let mut end = Instant::now() + self.host.timeout();
+        let mut end = Instant::now() + self.wait;
         loop {
             let map = news.borrow_and_update().map.clone();
             let Some(entry) = map.shards.get(&shard).filter(|entry| entry.wanted.contains(&node)) else {
@@ -97,7 +97,7 @@ impl<A: Replicated> Shards<A> {
             sleep(PAUSE).await;
             // Other shards may have their turn first.
             if news.has_changed().unwrap_or(false) {
-                end = Instant::now() + self.host.timeout();
+                end = Instant::now() + self.wait;
             } else if Instant::now() >= end {
                 let why =
                     format!("node {node} has no vote in shard {shard} yet; the nodes go on, repeat the call to wait");

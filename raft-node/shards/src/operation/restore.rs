@@ -1,18 +1,35 @@
 //! Founds the shards of a backup in a running cluster.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use raft_node_api::ShardId;
+use raft_node_client::files::NewFile;
+use raft_node_remote::backup::folder::{self, Manifest};
 use raft_node_replica::{ReplicaError, Replicated};
 use raft_node_runtime::cluster::trouble::Trouble;
 
-use super::folder::{self, Manifest};
 use super::renewal::{Renewal, Seed, check_copies};
 use super::scratch::{Scratch, with_scratch};
+use super::transfer::Transfer;
 use super::waiting::blocking;
 use crate::handle::Shards;
 use crate::map::{Command, MapError, check_ids};
 use crate::placement::MAX_MOVES;
+
+/// Where the files of a backup come from.
+pub(crate) enum Origin {
+    Folder(PathBuf),
+    /// An administrator's client, which uploads a file each time it is needed.
+    Client(Arc<Transfer>),
+}
+
+/// The file of a shard on this node's disk, with the checksum that its manifest lists.
+struct ShardFile {
+    path: PathBuf,
+    /// Removes an uploaded file when it is dropped.
+    _upload: Option<NewFile>,
+}
 
 impl<A: Replicated> Shards<A> {
     /// Restores the shards of a [backup](Self::back_up), in a cluster that has never had their ids. The cluster may have
@@ -28,7 +45,7 @@ impl<A: Replicated> Shards<A> {
     /// state; if the backup has another [number of shards](crate::ShardsBuilder::shard_count);
     /// if there are too few nodes; or if an id is in use, and no shard of the backup has lost all copies.
     pub async fn restore(&self, folder: impl AsRef<Path>) -> Result<(), ReplicaError> {
-        self.restore_from(folder.as_ref(), None).await
+        self.restore_from(&Origin::Folder(folder.as_ref().to_owned()), None).await
     }
 
     /// Like [`restore`](Self::restore), and each shard gets so many `copies`.
@@ -36,7 +53,7 @@ impl<A: Replicated> Shards<A> {
     /// # Errors
     /// As there.
     pub async fn restore_with_copies(&self, folder: impl AsRef<Path>, copies: usize) -> Result<(), ReplicaError> {
-        self.restore_from(folder.as_ref(), Some(copies)).await
+        self.restore_from(&Origin::Folder(folder.as_ref().to_owned()), Some(copies)).await
     }
 
     /// Restores one shard of a backup under its id, with so many `copies` on nodes that answer. Returns when all of them
@@ -53,24 +70,32 @@ impl<A: Replicated> Shards<A> {
         shard: ShardId,
         copies: usize,
     ) -> Result<(), ReplicaError> {
+        self.restore_shard_from(&Origin::Folder(folder.as_ref().to_owned()), shard, copies).await
+    }
+
+    pub(crate) async fn restore_shard_from(
+        &self,
+        from: &Origin,
+        shard: ShardId,
+        copies: usize,
+    ) -> Result<(), ReplicaError> {
         check_copies(copies)?;
-        let folder = folder.as_ref();
-        let manifest = read_manifest(folder).await?;
+        let manifest = read_manifest(from).await?;
         self.check_shard_count(&manifest)?;
-        self.check_file(folder, &manifest, shard).await?;
+        let file = self.try_out(from, &manifest, shard).await?;
         let map = self.host.newest_map().await?;
         if map.deleted.contains(&shard) {
             return Err(MapError::Deleted(shard).into());
         }
         let survey = self.host.survey(&map, shard, map.generation_of(shard)).await?;
-        self.replace_generation(&map, shard, copies, Seed::Backup(folder::file_of(folder, shard)), survey).await
+        self.replace_generation(&map, shard, copies, Seed::Backup(file.path.clone()), survey).await
     }
 
-    async fn restore_from(&self, folder: &Path, copies: Option<usize>) -> Result<(), ReplicaError> {
-        let manifest = read_manifest(folder).await?;
+    pub(crate) async fn restore_from(&self, from: &Origin, copies: Option<usize>) -> Result<(), ReplicaError> {
+        let manifest = read_manifest(from).await?;
         self.check_shard_count(&manifest)?;
         for shard in manifest.shards.keys() {
-            self.check_file(folder, &manifest, *shard).await?;
+            self.try_out(from, &manifest, *shard).await?;
         }
         let map = self.host.newest_map().await?;
         let is_lost = |(shard, trouble): &(ShardId, Trouble)| {
@@ -78,10 +103,10 @@ impl<A: Replicated> Shards<A> {
         };
         let lost: Vec<_> = self.troubles().into_iter().filter(is_lost).map(|(shard, _)| shard).collect();
         for shard in &lost {
-            self.restore_lost(folder, *shard, copies).await?;
+            self.restore_lost(self.fetch(from, &manifest, *shard).await?, *shard, copies).await?;
         }
         if lost.is_empty() || map.is_restoring(manifest.id) {
-            self.restore_all(folder, manifest, copies).await
+            self.restore_all(from, &manifest, copies).await
         } else {
             Ok(())
         }
@@ -100,17 +125,29 @@ impl<A: Replicated> Shards<A> {
         }
     }
 
-    async fn check_file(&self, folder: &Path, manifest: &Manifest, shard: ShardId) -> Result<(), ReplicaError> {
-        let lacking = || ReplicaError::Refused(format!("the backup {} does not have shard {shard}", folder.display()));
-        let listed = *manifest.shards.get(&shard).ok_or_else(lacking)?;
-        let file = folder::file_of(folder, shard);
-        let checked = blocking(move || folder::check(&file, listed).map(|()| file));
-        let file = checked.await?.map_err(ReplicaError::Refused)?;
-        with_scratch(&self.host, shard, |scratch: Scratch<A>| async move { scratch.try_out(file).await }).await
+    async fn fetch(&self, from: &Origin, manifest: &Manifest, shard: ShardId) -> Result<ShardFile, ReplicaError> {
+        let listed = manifest.listed(shard).map_err(ReplicaError::Refused)?;
+        let file = match from {
+            Origin::Folder(path) => ShardFile { path: folder::file_of(path, shard), _upload: None },
+            Origin::Client(transfer) => {
+                (transfer.client.check_shard)(shard)?;
+                let upload = transfer.receive(&self.host, shard).await?;
+                ShardFile { path: upload.part().to_owned(), _upload: Some(upload) }
+            }
+        };
+        blocking(move || folder::check(&file.path, listed).map(|()| file)).await?.map_err(ReplicaError::Refused)
+    }
+
+    /// Fetches the file of a `shard`, and checks that this program can read its state.
+    async fn try_out(&self, from: &Origin, manifest: &Manifest, shard: ShardId) -> Result<ShardFile, ReplicaError> {
+        let file = self.fetch(from, manifest, shard).await?;
+        let path = file.path.clone();
+        with_scratch(&self.host, shard, |scratch: Scratch<A>| async move { scratch.try_out(path).await }).await?;
+        Ok(file)
     }
 
     /// The caller has not named the shard, so no copy may be given up.
-    async fn restore_lost(&self, folder: &Path, shard: ShardId, copies: Option<usize>) -> Result<(), ReplicaError> {
+    async fn restore_lost(&self, file: ShardFile, shard: ShardId, copies: Option<usize>) -> Result<(), ReplicaError> {
         let map = self.host.newest_map().await?;
         let entry = map.entry(shard)?;
         let survey = self.host.survey(&map, shard, entry.generation).await?;
@@ -120,11 +157,11 @@ impl<A: Replicated> Shards<A> {
                 best.node
             )));
         }
-        let seed = Seed::Backup(folder::file_of(folder, shard));
+        let seed = Seed::Backup(file.path.clone());
         self.replace_generation(&map, shard, copies.unwrap_or(entry.wanted.len()), seed, survey).await
     }
 
-    async fn restore_all(&self, folder: &Path, manifest: Manifest, copies: Option<usize>) -> Result<(), ReplicaError> {
+    async fn restore_all(&self, from: &Origin, manifest: &Manifest, copies: Option<usize>) -> Result<(), ReplicaError> {
         if let (None, Some(count)) = (manifest.shard_count, self.host.groups.shard_count()) {
             let is_deleted = |shard| manifest.deleted.contains(&shard);
             check_ids(count, &manifest.shards.keys().copied().collect(), is_deleted).map_err(|error| unfit(&error))?;
@@ -139,7 +176,11 @@ impl<A: Replicated> Shards<A> {
             choose(shard, copies).await?;
         }
         self.host
-            .submit(Command::Restore { backup: manifest.id, shards: ids().collect(), deleted: manifest.deleted })
+            .submit(Command::Restore {
+                backup: manifest.id,
+                shards: ids().collect(),
+                deleted: manifest.deleted.clone(),
+            })
             .await?;
         let generation = self.host.reserve_generation().await?;
         for (shard, copies) in shards.iter().copied() {
@@ -148,7 +189,9 @@ impl<A: Replicated> Shards<A> {
             }
             // A shard that belongs elsewhere takes this node's space only until it has moved.
             self.wait_until_filled(ids, MAX_MOVES - 1).await?;
-            let seed = Seed::Backup(folder::file_of(folder, shard));
+            let file = self.fetch(from, manifest, shard).await;
+            let file = file.map_err(|error| error.after(Some("the restore has begun, and must be repeated")))?;
+            let seed = Seed::Backup(file.path.clone());
             let wanted = choose(shard, copies).await?;
             match self.renew(Renewal { shard, after: None, generation, seed, wanted, survey: None }).await? {
                 // Another call restores the same backup.
@@ -164,7 +207,12 @@ fn unfit(error: &MapError) -> ReplicaError {
     ReplicaError::Refused(format!("the backup does not fit this cluster: {error}"))
 }
 
-async fn read_manifest(folder: &Path) -> Result<Manifest, ReplicaError> {
-    let folder = folder.to_owned();
-    blocking(move || folder::read_manifest(&folder)).await?.map_err(ReplicaError::Refused)
+async fn read_manifest(from: &Origin) -> Result<Manifest, ReplicaError> {
+    match from {
+        Origin::Folder(path) => {
+            let path = path.clone();
+            blocking(move || folder::read_manifest(&path)).await?.map_err(ReplicaError::Refused)
+        }
+        Origin::Client(transfer) => transfer.receive_manifest().await,
+    }
 }

@@ -132,7 +132,7 @@ fn shards(survey: &Survey) -> Vec<Problem> {
         severity: Severity::Warning,
         node: None,
         what,
-        remedy: "`Shards::troubles` lists them all.".to_owned(),
+        remedy: "`raft-node shards troubles` lists them all.".to_owned(),
     });
     named.chain(rest).collect()
 }

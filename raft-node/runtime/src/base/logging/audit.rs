@@ -83,6 +83,14 @@ pub fn backup(requester: Requester<'_>, group: GroupId) {
     );
 }
 
+/// Records that the node begins an administrative `call`, whatever will come of it. So a crash hides no call.
+///
+/// The `call` has names only as [`shown_name`](super::request_log::shown_name) writes them.
+pub fn call(requester: Requester<'_>, call: &str) {
+    let user = requester.shown_user();
+    tracing::info!(target: "audit", user, address = requester.shown_address(), call, "call started");
+}
+
 /// Records a login with a wrong password, or for a user that does not exist.
 pub fn login_failed(requester: Requester<'_>) {
     let Some(suppressed) = FAILED_LOGINS.admit() else { return };

@@ -11,11 +11,14 @@ use raft_core::{GroupId, NodeId};
 use raft_net::harmless;
 use raft_node_api::ShardId;
 use raft_node_api::protocol::Request;
+use raft_node_api::trouble::Trouble;
 use serde::{Deserialize, Serialize};
 
 pub const QUERY: &[u8] = b"\xf5sr1";
 /// Most problems that a report names. The others are only counted.
 pub const MAX_PROBLEMS: usize = 100;
+/// Most characters in the text of one problem.
+const MAX_TEXT: usize = 400;
 
 /// Whether the request asks for a [`Report`].
 pub fn is_query(request: &Request) -> bool {
@@ -44,8 +47,8 @@ pub struct ShardGroup {
     pub holders: Vec<NodeId>,
 }
 
-/// A [`Trouble`](crate::cluster::trouble::Trouble) in words, so that a client can show kinds that are newer than itself. It never
-/// quotes the application's data.
+/// A [`Trouble`] in words, so that a client can show kinds that are newer than itself. In a node's [`Report`] it never quotes
+/// the application's data.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Problem {
     pub shard: ShardId,
@@ -65,13 +68,21 @@ pub struct Malformed;
 /// Why no client may remove or demote a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "node {node} has a copy of shard {shard}, or should have one, so no client may remove or demote it. Call \
-     `Shards::remove_node`, which moves its copies first, or `Shards::replace_node`. To replace a lost disk under the same \
-     id, start the node with an empty directory and `join(true)`, and run `raft-node member replace {node}`"
+    "node {node} has a copy of shard {shard}, or should have one, so it cannot be removed or demoted in this way. Run \
+     `raft-node shards remove-node`, which moves its copies first, or `raft-node shards replace-node`. To replace a lost disk \
+     under the same id, start the node with an empty directory and `join(true)`, and run `raft-node member replace {node}`"
 )]
 pub struct HasCopy {
     pub node: NodeId,
     pub shard: ShardId,
+}
+
+impl Problem {
+    pub fn of(shard: ShardId, trouble: &Trouble) -> Self {
+        let text = trouble.to_string().chars().take(MAX_TEXT).collect();
+        let (kind, remedy) = (trouble.kind().to_owned(), trouble.remedy().to_owned());
+        Problem { shard, kind, text, remedy, is_outage: trouble.is_outage() }
+    }
 }
 
 impl ShardGroup {

@@ -82,6 +82,42 @@ impl Backups {
         }))
     }
 
+    /// Sends what `write` writes, as the backup of the `client` with this `id`. `announce` is called once the client can
+    /// ask for its pieces. Blocks the calling thread.
+    ///
+    /// # Errors
+    /// The client has not got it all, or the node sends too many backups.
+    pub fn send(
+        &self,
+        client: &str,
+        id: u64,
+        announce: impl FnOnce(),
+        write: impl FnOnce(&mut dyn Write) -> io::Result<()>,
+    ) -> io::Result<()> {
+        let key = (client.to_owned(), id);
+        let (thread, asks) = mpsc::channel();
+        match &mut *self.threads.lock() {
+            Some(threads) if threads.len() < MAX_BACKUPS => threads.insert(key.clone(), thread),
+            _ => return Err(io::Error::other(format!("the node stops, or is sending {MAX_BACKUPS} backups already"))),
+        };
+        announce();
+        self.feed(&key, asks, write).ok_or_else(|| io::Error::other("the client has not taken all of it"))
+    }
+
+    /// Whether the backup of the `client` with this `id` is in progress.
+    pub fn is_sending(&self, client: &str, id: u64) -> bool {
+        self.threads.lock().as_ref().is_some_and(|threads| threads.contains_key(&(client.to_owned(), id)))
+    }
+
+    /// Answers the `asks` for the backup with this `key`, and then forgets it. Returns whether its client has got it all.
+    fn feed(&self, key: &Key, asks: Receiver<Ask>, write: impl FnOnce(&mut dyn Write) -> io::Result<()>) -> bool {
+        let is_whole = Pieces::new(asks, TIMEOUT).send(write);
+        if let Some(threads) = &mut *self.threads.lock() {
+            threads.remove(key);
+        }
+        is_whole
+    }
+
     /// Gives up all backups. A node does not stop before their views are dropped.
     pub fn stop(&self) {
         self.threads.lock().take();
@@ -114,11 +150,8 @@ impl Backups {
         let (thread, asks) = mpsc::channel();
         let (backups, own_key) = (self.clone(), key.clone());
         let spawned = thread::Builder::new().name("backup".into()).spawn(move || {
-            if Pieces::new(asks, TIMEOUT).send(|out| write_backup(view, out)) {
+            if backups.feed(&own_key, asks, |out| write_backup(view, out)) {
                 *backups.last_sent.lock() = Some(SystemTime::now());
-            }
-            if let Some(threads) = &mut *backups.threads.lock() {
-                threads.remove(&own_key);
             }
         });
         spawned.map_err(|error| Response::BadRequest(format!("the node cannot start a thread: {error}")))?;

@@ -42,7 +42,7 @@ async fn only_shards_in_trouble_are_named_and_none_is_woken() {
     let named = "Shard 7 has stopped at this node";
     says(&holder, "/health/shards", &[" 503 ", named]).await;
     says(&holder, "/health", &[" 200 ", named]).await;
-    says(&holder, "/", &[named, "repair_copy"]).await;
+    says(&holder, "/", &[named, "raft-node shards repair"]).await;
     says(&other, "/", &[&format!("Node {} has trouble with 1 of its copies", holder.id())]).await;
     says(&holder, "/", &["the command at index", "has panicked"]).await;
     // The text of a panic may quote the application's data.

@@ -29,7 +29,7 @@ async fn a_shard_without_copies_is_left_out_of_backups_and_restored_beside_the_o
     assert!(sound.back_up_except(&partial, [SHARD]).await.unwrap().keys().eq(&[other]));
     assert_refused(sound.restore_shard(&partial, SHARD, 1).await, "does not have shard 7");
     assert_refused(sound.restore_shard(&backup, other, 3).await, "a majority of shard 8 runs");
-    assert_refused(sound.recover(SHARD, 1).await, "`restore_shard`");
+    assert_refused(sound.recover(SHARD, 1).await, "`raft-node shards restore-shard`");
 
     sound.restore_shard(&backup, SHARD, 2).await.unwrap();
     assert_eq!(sound.shard(SHARD).submit(0).await, Ok(1));

@@ -68,7 +68,7 @@ async fn a_client_removes_or_demotes_only_nodes_without_copies() {
     assert_eq!(client.has_shards(NodeId(1)).await, Ok(true));
     let is_refused = async |change| {
         let outcome = decide(&client, change).await;
-        assert_matches!(outcome, Err(Error::BadRequest(why)) if why.contains("`Shards::remove_node`"));
+        assert_matches!(outcome, Err(Error::BadRequest(why)) if why.contains("`raft-node shards remove-node`"));
     };
     let holder = holders[1];
     for change in [

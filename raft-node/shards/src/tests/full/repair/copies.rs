@@ -72,7 +72,7 @@ async fn a_damaged_snapshot_is_reported_and_its_remedy_works() {
 
     let (file, bytes) = damage_snapshot(&cluster, first.id());
     let trouble = reports(&first, |trouble| matches!(trouble, Trouble::DamagedSnapshot(_))).await;
-    assert!(trouble.remedy().contains("repair_copy"));
+    assert!(trouble.remedy().contains("`raft-node shards repair`"));
     assert_eq!(first.shard(SHARD).submit(1).await, Ok(6));
 
     first.repair_copy(SHARD).await.unwrap();
