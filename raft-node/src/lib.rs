@@ -53,6 +53,7 @@
 //! | follow the changes | [`Changes`] |
 //! | run a task only on the leader | [`Leadership`] |
 //! | spread a state over more nodes than have a copy of it | [`Shards`] |
+//! | administer shards from outside their processes | [`ShardsAdmin`], or `raft-node shards` |
 //! | test with kills and partitions | [`testing`] |
 //!
 //! # The lower layer
@@ -88,6 +89,7 @@ pub use raft_node_replica::{
     ReplicaBuilder, ReplicaError, Replicated, SnapshotWriter, TryQueries, VerifyError, View, checksum,
     snapshot_checksum, testing,
 };
+pub use raft_node_replica::{AdminProgress, ShardsAdmin};
 pub use raft_node_shards::{NodePlacement, Placement, Shard, ShardId, ShardPlacement, Shards, ShardsBuilder, Trouble};
 // So that this crate is the only one to depend on.
 pub use {bytes, raft_core, raft_net, raft_storage};

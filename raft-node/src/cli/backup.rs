@@ -19,7 +19,7 @@ use raft_core::LogId;
 use serde_json::json;
 
 use self::file::{Format, Saved, Target};
-use self::inspect::Contents;
+use self::inspect::{Contents, Store};
 use self::origin::Origin;
 use super::{ClientArgs, Done, OfflineArgs, node_or_client, offline, output, parse_duration};
 
@@ -72,14 +72,14 @@ impl MakeBackupArgs {
 
 pub(super) fn run(args: &MakeBackupArgs) -> Result<Done> {
     if args.inspect {
-        return report(args, &inspect::file(&args.file, args.json)?, None);
+        return report(args, &inspect::file(&args.file, true, args.json)?, None);
     }
     offline::keep_files_private();
     let (client, node) = (args.as_client(), args.as_node());
     let origin = Origin::find(&client, &node)?;
     let format = args.format.unwrap_or(origin.usual_format());
     let target = Target::create(&args.file, format, origin.running_dir(), args.json)?;
-    let Saved { last, caveat } = match origin {
+    let Saved { last, caveat, is_store } = match origin {
         Origin::Cluster(config) => running::from_cluster(&client, *config, args.stale, &target)?,
         Origin::Running(config) => running::from_node(&config, args.timeout, args.stale, &target)?,
         Origin::Stopped(directory) => {
@@ -87,7 +87,7 @@ pub(super) fn run(args: &MakeBackupArgs) -> Result<Done> {
             stopped::from_directory(&directory, args.stale, &target)?
         }
     };
-    let contents = target.finish()?;
+    let contents = target.finish(is_store)?;
     if let Some(caveat) = caveat {
         output::notice(&client, "warning", &caveat);
     }
@@ -96,11 +96,15 @@ pub(super) fn run(args: &MakeBackupArgs) -> Result<Done> {
 
 /// `made` is the last entry in a backup that has just been made.
 fn report(args: &MakeBackupArgs, contents: &Contents, made: Option<LogId>) -> Result<Done> {
-    let Contents { is_native, revision, keys, bytes, last } = *contents;
+    let Contents { is_native, store, bytes, last } = *contents;
     let last = made.or(last);
     if args.json {
         let format = if is_native { "native" } else { "etcd" };
-        let mut document = json!({ "format": format, "revision": revision, "keys": keys, "bytes": bytes });
+        let mut document = json!({ "format": format, "bytes": bytes });
+        if let Some(Store { revision, keys }) = store {
+            document["revision"] = revision.into();
+            document["keys"] = keys.into();
+        }
         if let Some(last) = last {
             document["last_index"] = last.index.0.into();
             document["last_term"] = last.term.0.into();
@@ -112,16 +116,18 @@ fn report(args: &MakeBackupArgs, contents: &Contents, made: Option<LogId>) -> Re
     Ok(Done::Ok)
 }
 
-fn describe(file: &Path, &Contents { is_native, revision, keys, bytes, .. }: &Contents, last: Option<LogId>) -> String {
+fn describe(file: &Path, &Contents { is_native, store, bytes, .. }: &Contents, last: Option<LogId>) -> String {
     let entries = last.map(|last| format!(", everything up to entry {} of term {}", last.index, last.term));
-    let next = if is_native {
+    let held = store.map_or_else(
+        || "the state of a `Replica`".to_owned(),
+        |it| format!("{} keys, revision {}", it.keys, it.revision),
+    );
+    let next = if store.is_none() {
+        "its own program can begin a cluster with it: `ReplicaBuilder::restore`"
+    } else if is_native {
         "a node with an empty data directory can begin a cluster with it: `raft-node restore`"
     } else {
         "`etcdutl snapshot restore` and `raft-node restore` take it"
     };
-    format!(
-        "{}: {bytes} bytes, {keys} keys, revision {revision}{}; verified\n{next}",
-        file.display(),
-        entries.unwrap_or_default()
-    )
+    format!("{}: {bytes} bytes, {held}{}; verified\n{next}", file.display(), entries.unwrap_or_default())
 }

@@ -4,7 +4,7 @@ use std::io::Write as _;
 use std::process::ExitCode;
 use std::time::Duration;
 
-use raft_node::client;
+use raft_node::{ReplicaError, client};
 
 use super::output;
 use crate::daemon::{remedy, told};
@@ -19,7 +19,7 @@ Exit codes:
   3  no such key, or compare-and-swap found another revision
   4  no answer in time: nodes unreachable, or no majority of them; nothing was changed
   5  the outcome is unknown: it may or may not take effect
-  6  `recover` without --force: nothing was changed
+  6  `recover`, or a `shards` command that gives up data, without --force: nothing was changed
   7  `new-cluster`: a node has a cluster already; nothing was changed";
 
 /// Why no cluster is bootstrapped, in words: there is one.
@@ -80,7 +80,11 @@ fn exit_code(error: &anyhow::Error) -> u8 {
         Some(client::Error::Timeout { .. }) => 4,
         Some(client::Error::OutcomeUnknown { .. }) => 5,
         _ if error.is::<ClusterExists>() => 7,
-        _ => 1,
+        _ => match error.downcast_ref::<ReplicaError>() {
+            Some(ReplicaError::Unavailable(_)) => 4,
+            Some(error) if error.may_have_effect() => 5,
+            _ => 1,
+        },
     }
 }
 
@@ -107,5 +111,7 @@ mod tests {
         };
         assert_eq!(exit_code(&timeout.into()), 4);
         assert_eq!(exit_code(&anyhow::anyhow!("other")), 1);
+        let of_shards = [ReplicaError::Unavailable, ReplicaError::OutcomeUnknown, ReplicaError::Refused];
+        assert_eq!(of_shards.map(|error| exit_code(&error(String::new()).into())), [4, 5, 1]);
     }
 }

@@ -14,6 +14,7 @@ use super::exit::EXIT_CODES;
 use super::init::InitArgs;
 use super::member::MemberArgs;
 use super::new_cluster::NewClusterArgs;
+use super::shards_admin::ShardsArgs;
 use super::{VERSION, backup, history, import, lock, upgrade, verify, watch};
 
 /// A node of a replicated key-value store, and the tools to talk to it.
@@ -105,6 +106,11 @@ pub(super) enum Command {
     Verify(verify::VerifyArgs),
     /// Show or change who belongs to the cluster
     Member(MemberArgs),
+    /// Administer a cluster of `Shards`: create, move, repair, back up and restore its shards, and change its nodes
+    ///
+    /// It works with any application. By default only the client `admin` may run it. A command takes as long as its work:
+    /// --timeout limits only the wait for an answer. One that gives up data needs --force.
+    Shards(ShardsArgs),
     /// Have nodes make a snapshot of their state, and compact their logs
     ///
     /// The snapshots stay in the data directories. For a file, use `raft-node backup`.
@@ -119,8 +125,9 @@ pub(super) enum Command {
     Recover(RecoverArgs),
     /// Write a backup with every write that was acknowledged before, or fail; or verify one with --inspect
     ///
-    /// With a client's file it works on any machine. With a node's file it works on that node's machine, and also if the
-    /// node is stopped. A node that is stopped or cut off needs --stale, unless it is the only voter.
+    /// With a client's file it works on any machine, and also for a `Replica`. With a node's file it works on that node's
+    /// machine, and also if the node is stopped. A node that is stopped or cut off needs --stale, unless it is the only voter.
+    /// For `Shards`, use `raft-node shards backup`.
     Backup(backup::MakeBackupArgs),
     /// Begin a cluster with the state in a backup, or in a snapshot of etcd: this node, whose data directory must be empty, becomes its only voter
     Restore(RestoreArgs),
@@ -173,6 +180,7 @@ impl Command {
             | Command::Cas(CasArgs { client, .. })
             | Command::Scan(ScanArgs { client, .. })
             | Command::Member(MemberArgs { client, .. })
+            | Command::Shards(ShardsArgs { client, .. })
             | Command::Transfer(TransferArgs { client, .. })
             | Command::Snapshot(SnapshotArgs { client, .. })
             | Command::Watch(watch::WatchArgs { client, .. })

@@ -58,7 +58,8 @@ enum MemberCommand {
     /// Remove nodes; the leader may be one of them
     ///
     /// Nodes that were removed can be stopped. To bring one back, also after its disk was lost, start it with an empty
-    /// data directory and `--join`, and add it again. A node with copies of shards is refused: call `Shards::remove_node`.
+    /// data directory and `--join`, and add it again. A node with copies of shards is refused: use
+    /// `raft-node shards remove-node`.
     Remove(RemoveArgs),
     /// Let a node whose disk is lost take its place again
     ///

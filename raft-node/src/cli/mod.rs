@@ -35,6 +35,7 @@ mod scratch;
 mod serve;
 mod settings;
 mod shards;
+mod shards_admin;
 mod signals;
 mod snapshot;
 mod status;
@@ -100,6 +101,7 @@ fn run(cli: Cli) -> ExitCode {
         Command::Status(args) => status::run(&args),
         Command::Verify(args) => verify::run(&args),
         Command::Member(args) => member::run(&args),
+        Command::Shards(args) => shards_admin::run(&args),
         Command::Transfer(args) => commands::transfer(&args),
         Command::Snapshot(args) => snapshot::run(&args),
         Command::Recover(args) => recover::run(&args),

@@ -29,18 +29,18 @@ fn show_warnings(args: &OfflineArgs) {
     let _ = if args.json { log.json().try_init() } else { log.try_init() };
 }
 
-/// The `calls` do for a `Replica` and for `Shards` what the command does for the key-value store.
-pub(super) fn config(args: &OfflineArgs, calls: [&str; 2]) -> Result<NodeConfig> {
+/// The `advice` says what does for a `Replica` and for `Shards` what the command does for the key-value store.
+pub(super) fn config(args: &OfflineArgs, advice: &str) -> Result<NodeConfig> {
     // With `join`, the file need not name the nodes with which the cluster began: these commands do not need them.
     let overrides = Overrides { data_dir: args.data_dir.clone(), join: true, ..Overrides::default() };
     let config = NodeConfig::of_program(args.config.as_deref(), Variables::of_node(std::env::vars_os()), overrides)?;
-    refuse_replica(&config, &format!("its own program calls `{}`", calls.join("` or `")))?;
+    refuse_replica(&config, advice)?;
     Ok(config)
 }
 
 /// The same for a command that reads a node's data. If the node is started as etcd, those are in the folder `member`.
-pub(super) fn config_with_data(args: &OfflineArgs, calls: [&str; 2]) -> Result<NodeConfig> {
-    let mut config = config(args, calls)?;
+pub(super) fn config_with_data(args: &OfflineArgs, advice: &str) -> Result<NodeConfig> {
+    let mut config = config(args, advice)?;
     if let Some(folder) = layout::folder_in_etcd_mode(&config.data_dir) {
         config.data_dir = folder;
     }

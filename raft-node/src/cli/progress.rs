@@ -31,6 +31,8 @@ pub(super) enum Amount {
         done: u64,
         total: u64,
     },
+    /// Only the time is shown.
+    Unknown,
 }
 
 /// A bar, which is erased when it is dropped.
@@ -48,6 +50,7 @@ impl Progress {
             Amount::BytesSoFar(done) => (done, done, "{msg} {bytes} {elapsed}"),
             Amount::Entries { done, total } => (done, total, "{msg} {wide_bar} {pos}/{len} entries {elapsed}"),
             Amount::Keys { done, total } => (done, total, "{msg} {wide_bar} {pos}/{len} keys {elapsed}"),
+            Amount::Unknown => (0, 0, "{msg} {elapsed}"),
         };
         if let Ok(style) = ProgressStyle::with_template(template) {
             self.0.set_style(style);
@@ -57,6 +60,10 @@ impl Progress {
             state.set_pos(done.min(total));
         });
         self.0.set_message(step.to_owned());
+    }
+
+    pub(super) fn is_hidden(&self) -> bool {
+        self.0.is_hidden()
     }
 
     /// Runs `print` while the bar is out of the way.

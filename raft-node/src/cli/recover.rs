@@ -16,7 +16,9 @@ use crate::daemon::{recovery, stopped};
 
 pub(super) fn run(args: &RecoverArgs) -> Result<Done> {
     offline::prepare(&args.node)?;
-    let config = offline::config_with_data(&args.node, ["ReplicaBuilder::survivor", "ShardsBuilder::survivor_async"])?;
+    let advice = "its own program calls `ReplicaBuilder::survivor` or `ShardsBuilder::survivor_async`. For one shard, run \
+                  `raft-node shards recover`";
+    let config = offline::config_with_data(&args.node, advice)?;
     let (id, dir) = (config.id, config.data_dir.display().to_string());
     let found_on_disk = Stored::read(&config.data_dir);
     if found_on_disk.log == LogState::Missing {

@@ -19,7 +19,8 @@ use crate::daemon::{refuse_etcd_data, stopped};
 
 pub(super) fn run(RestoreArgs { backup: args, engine, bump, others }: &RestoreArgs) -> Result<Done> {
     offline::prepare(&args.node)?;
-    let mut config = offline::config(&args.node, ["ReplicaBuilder::restore", "Shards::restore"])?;
+    let advice = "its own program calls `ReplicaBuilder::restore`. For `Shards`, run `raft-node shards restore`";
+    let mut config = offline::config(&args.node, advice)?;
     config.engine = engine.map(Into::into).or(config.engine);
     let id = config.id;
     refuse_etcd_data(&config)?;

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use anyhow::{Result, bail};
+use anyhow::{Context as _, Result, bail};
 use bytes::Bytes;
 use futures_util::future::join_all;
 use raft_core::NodeId;
@@ -44,6 +44,12 @@ impl Survey {
         let answers =
             join_all(asked.map(async |status| (status.node, ask(client, status.node, Consistency::Stale).await)));
         Survey::of(answers.await, newest.leader)
+    }
+
+    /// For a command that is only about shards. Fails if no node answers, or the cluster has none.
+    pub(super) async fn of_shards(client: &Client) -> Result<Survey> {
+        client.status_of_any().await?;
+        Survey::take(client, &client.status_of_all().await).await.context("the nodes run no `Shards`")
     }
 
     /// A node that fails to answer counts as one with shards, unless the others say that there are none.

@@ -2,7 +2,7 @@
 
 mod can_stop;
 mod crl;
-mod problems;
+pub(super) mod problems;
 mod quorums;
 
 use anyhow::{Result, bail};

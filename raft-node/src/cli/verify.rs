@@ -10,6 +10,7 @@ use bytes::Bytes;
 use clap::Args;
 use futures_util::future::join_all;
 use raft_core::NodeId;
+use raft_node::ShardId;
 use raft_node::client::protocol::NodeStatus;
 use raft_node::client::{Client, Error};
 use raft_node_api::facts::Facts;
@@ -38,7 +39,7 @@ pub(super) fn run(args: &VerifyArgs) -> Result<Done> {
         let Round { answers, finished, checksums } =
             compare(&client, async || client.status_of_all().await, args.wait).await?;
         let shards = match Survey::take(&client, &answers).await {
-            Some(survey) => Some(Compared::all(&client, &survey, args.wait).await),
+            Some(survey) => Some(Compared::of(&client, &survey, None, args.wait).await),
             None => None,
         };
         show(&args.client, &checksums, shards.as_ref())?;
@@ -56,6 +57,27 @@ pub(super) fn run(args: &VerifyArgs) -> Result<Done> {
         }
         Ok(Done::Ok)
     })
+}
+
+/// `raft-node shards verify`: compares the copies of all shards, or `only` those of one.
+pub(super) async fn shards(
+    args: &ClientArgs,
+    client: &Client,
+    only: Option<ShardId>,
+    wait: Option<Duration>,
+) -> Result<Done> {
+    let wait = wait.unwrap_or(Duration::from_secs(30));
+    let compared = Compared::of(client, &Survey::of_shards(client).await?, only, wait).await?;
+    if args.json {
+        output::json(&json!({ "shards": compared.as_json() }))
+    } else {
+        output::columns(&compared.as_rows())
+    }?;
+    let shards = compared.judge()?;
+    if !args.json {
+        output::hint(&format!("the copies of {shards} shards agree"));
+    }
+    Ok(Done::Ok)
 }
 
 /// One comparison of the members of a group.
@@ -125,6 +147,13 @@ fn checksums_as_json(checksums: &Checksums) -> Value {
     nodes.collect()
 }
 
+fn checksums_as_rows(checksums: &Checksums) -> impl Iterator<Item = [String; 3]> {
+    checksums.iter().map(|(node, found)| match found {
+        Ok((index, value)) => [node.to_string(), index.to_string(), format!("{value:016x}")],
+        Err(why) => [node.to_string(), "-".to_owned(), format!("not compared: {why}")],
+    })
+}
+
 /// Only JSON has the checksums of the `shards`. For people, the error names those that do not agree.
 fn show(args: &ClientArgs, checksums: &Checksums, shards: Option<&Result<Compared>>) -> Result<()> {
     if args.json {
@@ -134,10 +163,7 @@ fn show(args: &ClientArgs, checksums: &Checksums, shards: Option<&Result<Compare
         }
         return output::json(&document);
     }
-    let rows = checksums.iter().map(|(node, found)| match found {
-        Ok((index, value)) => [node.to_string(), index.to_string(), format!("{value:016x}")],
-        Err(why) => [node.to_string(), "-".to_owned(), format!("not compared: {why}")],
-    });
+    let rows = checksums_as_rows(checksums);
     output::columns(&[["NODE", "INDEX", "CHECKSUM"].map(str::to_owned)].into_iter().chain(rows).collect::<Vec<_>>())
 }
 

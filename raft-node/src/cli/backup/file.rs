@@ -3,7 +3,7 @@
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 
-use anyhow::{Context as _, Result, anyhow};
+use anyhow::{Context as _, Result, anyhow, ensure};
 use clap::ValueEnum;
 use raft_core::{LogId, NodeId, SnapshotMeta};
 use raft_node_runtime::{NewBackup, open_newest_snapshot, read_state, write_state};
@@ -26,6 +26,8 @@ pub(super) struct Saved {
     pub(super) last: LogId,
     /// Why it may lack acknowledged writes. Only with `--stale`.
     pub(super) caveat: Option<String>,
+    /// Otherwise the state is that of a `Replica`.
+    pub(super) is_store: bool,
 }
 
 /// The refusal of a node that may lack acknowledged writes.
@@ -48,7 +50,12 @@ impl Target {
         Ok(Target { backup: NewBackup::create(path)?, path: path.to_owned(), format, node_dir, json })
     }
 
-    /// Writes the `state` of a store, in place of whatever was written before.
+    pub(super) fn check_format(&self, is_store: bool) -> Result<()> {
+        ensure!(is_store || matches!(self.format, Format::Native), "a `Replica` has no keys for --format etcd");
+        Ok(())
+    }
+
+    /// Writes a `state`, in place of whatever was written before.
     pub(super) fn save(&self, meta: SnapshotMeta, state: &mut dyn Read) -> Result<LogId> {
         let last = meta.last;
         let mut state = Shown { state, bytes: 0, progress: Progress::new(self.json) };
@@ -78,15 +85,16 @@ impl Target {
             Ok(Some(last)) => {
                 let caveat =
                     format!("the backup is the node's newest snapshot, which may be much older than its data: {why}");
-                Ok(Saved { last, caveat: Some(caveat) })
+                Ok(Saved { last, caveat: Some(caveat), is_store: true })
             }
             Ok(None) => Err(failure),
             Err(error) => Err(anyhow!("{why}. Its newest snapshot cannot be used either: {}", told(&error))),
         }
     }
 
-    pub(super) fn finish(self) -> Result<Contents> {
-        let contents = inspect::file(self.backup.part(), self.json).context("the backup cannot be verified")?;
+    pub(super) fn finish(self, is_store: bool) -> Result<Contents> {
+        let contents =
+            inspect::file(self.backup.part(), is_store, self.json).context("the backup cannot be verified")?;
         self.backup.finish_with(|_| Ok(())).with_context(|| format!("cannot write {}", self.path.display()))?;
         Ok(contents)
     }

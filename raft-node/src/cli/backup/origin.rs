@@ -48,7 +48,10 @@ impl Origin {
         if let Some(directory) = started_as_etcd(&config.data_dir)? {
             return Ok(Origin::Stopped(directory));
         }
-        refuse_replica(&config, "its own program calls `Replica::back_up` or `Shards::back_up`")?;
+        refuse_replica(
+            &config,
+            "with an administrator's client file, run `raft-node backup` for a `Replica`, or `raft-node shards backup`",
+        )?;
         refuse_etcd_data(&config)?;
         if stopped::is_running(&config.data_dir) {
             return Ok(Origin::Running(Box::new(config)));

@@ -1,18 +1,19 @@
 //! A backup from a node that runs. The node first learns from a majority which writes were acknowledged.
 
 use std::cmp::Reverse;
-use std::io::{self, Read};
+use std::io::Read;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::thread;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, anyhow};
-use bytes::Bytes;
 use raft_core::NodeId;
 use raft_node::client::protocol::{BackupPiece, NodeStatus};
 use raft_node::client::{self, Client, ClientConfig};
 use raft_node::config::NodeConfig;
+use raft_node_api::facts::Facts;
 use raft_node_client::Dialler;
+use raft_node_remote::backup::Download;
 use raft_node_runtime::{founding, read_state};
 use tokio::runtime::Handle;
 use tokio::sync::oneshot;
@@ -33,7 +34,7 @@ pub(super) fn from_cluster(args: &ClientArgs, mut config: ClientConfig, stale: b
         let client = commands::connect(args, config)?;
         let saved = runtime
             .block_on(senders(&client))
-            .and_then(|nodes| Download::begin(runtime, &client, nodes, stale))
+            .and_then(|nodes| Sending::begin(runtime, &client, nodes, stale))
             .and_then(|download| download.save(target));
         runtime.block_on(client.close());
         saved
@@ -50,7 +51,7 @@ pub(super) fn from_node(config: &NodeConfig, timeout: Option<Duration>, stale: b
                 return if stale { target.save_snapshot_after(failure, &config.data_dir) } else { Err(failure) };
             }
         };
-        let saved = Download::begin(runtime, &client, vec![status], stale).and_then(|download| download.save(target));
+        let saved = Sending::begin(runtime, &client, vec![status], stale).and_then(|download| download.save(target));
         runtime.block_on(client.close());
         saved
     })
@@ -129,23 +130,22 @@ fn stale_caveat(node: NodeId) -> String {
 }
 
 /// A backup that a node is sending.
-struct Download<'a> {
-    runtime: &'a Handle,
-    client: &'a Client,
+struct Sending<'a> {
     status: NodeStatus,
-    /// The piece that came last, and what is left of its bytes.
-    piece: BackupPiece,
-    unread: Bytes,
-    has_ended: bool,
+    may_be_stale: bool,
+    download: Box<dyn Read + 'a>,
 }
 
-impl<'a> Download<'a> {
+impl<'a> Sending<'a> {
     /// Asks one of the `nodes` after the other. Only if none has all acknowledged writes, `stale` takes the newest data.
     fn begin(runtime: &'a Handle, client: &'a Client, mut nodes: Vec<NodeStatus>, stale: bool) -> Result<Self> {
         let ask = |status: &NodeStatus, may_be_stale| {
-            let piece = BackupPiece::first(rand::random(), may_be_stale);
-            let first = runtime.block_on(client.backup_piece(status.node, piece, client.timeout()))?;
-            Ok(Download { runtime, client, status: status.clone(), piece, unread: first, has_ended: false })
+            let node = status.node;
+            let download = Download::begin(BackupPiece::first(rand::random(), may_be_stale), move |piece| {
+                let wait = if piece.number == 0 { client.timeout() } else { PIECE_TIMEOUT };
+                runtime.block_on(client.backup_piece(node, piece, wait))
+            })?;
+            Ok(Sending { status: status.clone(), may_be_stale, download: Box::new(download) })
         };
         nodes.sort_by_key(|status| Reverse(status.applied_index));
         let mut failure = None;
@@ -165,8 +165,10 @@ impl<'a> Download<'a> {
     }
 
     fn save(self, target: &Target) -> Result<Saved> {
-        let (node, logged, may_be_stale) = (self.status.node, self.status.last_index, self.piece.may_be_stale);
-        let (meta, mut state) = read_state(self, format!("the backup from node {node}").as_ref())?;
+        let (node, logged, may_be_stale) = (self.status.node, self.status.last_index, self.may_be_stale);
+        let is_store = Facts::of(&self.status).app_version.is_none();
+        target.check_format(is_store)?;
+        let (meta, mut state) = read_state(self.download, format!("the backup from node {node}").as_ref())?;
         let last = target.save(meta, &mut state)?;
         let caveat = match logged.saturating_sub(last.index.0) {
             _ if !may_be_stale => None,
@@ -176,20 +178,6 @@ impl<'a> Download<'a> {
                 stale_caveat(node)
             )),
         };
-        Ok(Saved { last, caveat })
-    }
-}
-
-impl Read for Download<'_> {
-    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        if self.unread.is_empty() && !self.has_ended {
-            let next = self.client.backup_piece(self.status.node, self.piece.next(), PIECE_TIMEOUT);
-            self.unread = self.runtime.block_on(next).map_err(io::Error::other)?;
-            self.piece = self.piece.next();
-            self.has_ended = self.unread.is_empty();
-        }
-        let taken = self.unread.split_to(buffer.len().min(self.unread.len()));
-        buffer[..taken.len()].copy_from_slice(&taken);
-        Ok(taken.len())
+        Ok(Saved { last, caveat, is_store })
     }
 }

@@ -91,7 +91,7 @@ fn save(directory: &Directory, copy: &Path, stale: bool, target: &Target) -> Res
     let meta = SnapshotMeta { last: status.last_log, membership: (*status.membership).clone() };
     let view = View::of(store.cut()?.with_context(no_data)?, meta.clone());
     let last = view.read(|state| Ok(target.save(meta, state)))??;
-    Ok(Saved { last, caveat })
+    Ok(Saved { last, caveat, is_store: true })
 }
 
 /// A file to be copied.

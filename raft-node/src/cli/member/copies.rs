@@ -23,7 +23,8 @@ impl Operator<'_> {
     /// node runs with an empty directory. `home` are the statuses of all nodes.
     pub(super) async fn check_without_copies(&self, home: &Answers, nodes: &[NodeId]) -> Result<()> {
         let Some(survey) = Survey::take(&self.client, home).await else { return Ok(()) };
-        let report = survey.confirmed(&self.client).await.context("nothing was changed; call `Shards::remove_node`")?;
+        let report =
+            survey.confirmed(&self.client).await.context("nothing was changed; run `raft-node shards remove-node`")?;
         Ok(report.check_without_copies(nodes)?)
     }
 

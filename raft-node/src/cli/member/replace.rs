@@ -59,7 +59,7 @@ impl Operator<'_> {
         let cluster = newest_of(&answers, start)?;
         let shards = Survey::take(&self.client, &answers).await;
         if let Some(survey) = &shards {
-            survey.confirmed(&self.client).await.context("nothing was changed; call `Shards::replace_node`")?;
+            survey.confirmed(&self.client).await.context("nothing was changed; run `raft-node shards replace-node`")?;
         }
         let known = cluster.members.get(&id);
         let address = args.address.clone().or_else(|| known.map(|member| member.address.clone()));

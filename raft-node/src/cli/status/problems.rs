@@ -12,7 +12,7 @@ use crate::cli::shards::Survey;
 use crate::cli::{Done, output};
 
 /// The reports of all nodes together.
-pub(super) struct Problems<'a> {
+pub(in crate::cli) struct Problems<'a> {
     /// `None` if no node has given a report.
     shards: Option<usize>,
     /// Each with the nodes that report it.
@@ -24,7 +24,7 @@ pub(super) struct Problems<'a> {
 }
 
 impl<'a> Problems<'a> {
-    pub(super) fn of(survey: &'a Survey) -> Self {
+    pub(in crate::cli) fn of(survey: &'a Survey) -> Self {
         let mut all = Problems { shards: None, found: BTreeMap::new(), omitted: 0, untold: BTreeMap::new() };
         for (node, report) in &survey.reports {
             match report {
@@ -42,7 +42,7 @@ impl<'a> Problems<'a> {
         all
     }
 
-    pub(super) fn as_json(&self) -> Value {
+    pub(in crate::cli) fn as_json(&self) -> Value {
         let problems = self.found.iter().map(|(problem, nodes)| {
             let Problem { shard, kind, text, remedy, is_outage } = problem;
             json!({ "shard": shard, "kind": kind, "text": text, "remedy": remedy, "outage": is_outage, "nodes": nodes })
@@ -54,7 +54,7 @@ impl<'a> Problems<'a> {
         })
     }
 
-    pub(super) fn as_text(&self) -> String {
+    pub(in crate::cli) fn as_text(&self) -> String {
         let mut lines = Vec::new();
         if !self.found.is_empty() {
             let mut rows = vec![["SHARD", "KIND", "SEEN BY", "PROBLEM"].map(str::to_owned)];
@@ -76,7 +76,7 @@ impl<'a> Problems<'a> {
     }
 
     /// Succeeds only if every node that answers has reported, and none has a problem.
-    pub(super) fn outcome(&self) -> Result<Done> {
+    pub(in crate::cli) fn outcome(&self) -> Result<Done> {
         if self.found.keys().any(|problem| problem.is_outage) {
             return Ok(Done::NoLeader);
         }

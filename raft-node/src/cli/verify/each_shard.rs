@@ -9,7 +9,7 @@ use raft_node::client::Client;
 use raft_node_runtime::cluster::verify::{Checksums, groups};
 use serde_json::{Value, json};
 
-use super::{checksums_as_json, compare, judge};
+use super::{checksums_as_json, checksums_as_rows, compare, judge};
 use crate::cli::shards::Survey;
 use crate::cli::told;
 
@@ -22,9 +22,13 @@ const MAX_NAMED: usize = 20;
 pub(super) struct Compared(Vec<(ShardId, Result<Checksums>)>);
 
 impl Compared {
-    /// Compares all shards. Fails if it is not known which there are.
-    pub(super) async fn all(client: &Client, survey: &Survey, wait: Duration) -> Result<Self> {
-        let report = survey.confirmed(client).await?;
+    /// Compares all shards, or `only` one. Fails if it is not known which there are.
+    pub(super) async fn of(client: &Client, survey: &Survey, only: Option<ShardId>, wait: Duration) -> Result<Self> {
+        let mut report = survey.confirmed(client).await?;
+        if let Some(shard) = only {
+            report.groups.retain(|group| group.shard == shard);
+            ensure!(!report.groups.is_empty(), "there is no shard {shard}");
+        }
         let compared = stream::iter(&report.groups).map(async |group| {
             let statuses = async || survey.statuses(client, group).await;
             let found = compare(&client.group(group.id()), statuses, wait).await;
@@ -39,6 +43,16 @@ impl Compared {
             Err(error) => json!({ "shard": shard, "error": told(error) }),
         });
         shards.collect()
+    }
+
+    /// A table with its heading. It lacks the shards that could not be asked.
+    pub(super) fn as_rows(&self) -> Vec<[String; 4]> {
+        let mut rows = vec![["SHARD", "NODE", "INDEX", "CHECKSUM"].map(str::to_owned)];
+        for (shard, found) in &self.0 {
+            let copies = found.iter().flat_map(checksums_as_rows);
+            rows.extend(copies.map(|[node, index, checksum]| [shard.to_string(), node, index, checksum]));
+        }
+        rows
     }
 
     /// Returns the number of shards, if the copies of each agree.

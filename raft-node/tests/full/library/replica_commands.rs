@@ -60,7 +60,7 @@ async fn the_program_verifies_a_replica_and_refuses_the_commands_of_the_store() 
     let before = names();
     for (command, call) in [
         ("recover --force", "ReplicaBuilder::survivor"),
-        ("backup new-file", "Replica::back_up"),
+        ("backup new-file", "raft-node backup"),
         ("restore some-file", "ReplicaBuilder::restore"),
         ("serve", "ReplicaBuilder::start"),
     ] {

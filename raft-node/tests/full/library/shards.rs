@@ -137,7 +137,7 @@ async fn status_knows_which_copies_run() {
 
     // The home group still has all its five voters.
     running.submit(Order::PanicAt(third)).await;
-    running.says("status", 1, "repair_copy").await;
+    running.says("status", 1, "`raft-node shards repair`").await;
     let (code, status) = json(&running.cluster, "status").await;
     let problems = status["shards"]["problems"].as_array().unwrap();
     let failed = problems.iter().find(|problem| problem["kind"] == "failed").unwrap();
@@ -165,7 +165,7 @@ async fn verify_and_snapshot_cover_each_shard() {
     let (code, made) = json(&running.cluster, "snapshot").await;
     let copies = made["nodes"].as_array().unwrap().iter().filter_map(|node| node["shards"].as_u64());
     assert_eq!((code, copies.sum::<u64>()), (0, 5), "{made}");
-    running.says("backup file", 1, "`Shards::back_up`").await;
+    running.says("backup file", 1, "`raft-node shards backup").await;
 
     running.submit(Order::AddOnlyAt(odd)).await;
     running.says("verify", 1, &format!("shard 7: the stores differ: node {odd} against")).await;
@@ -191,7 +191,7 @@ async fn member_removes_no_node_with_copies_but_replaces_a_lost_disk() {
     for change in
         [format!("remove {spare} {lost}"), format!("demote {lost}"), format!("promote {spare} --replace {lost}")]
     {
-        running.says(&format!("member {change}"), 1, "`Shards::remove_node`").await;
+        running.says(&format!("member {change}"), 1, "`raft-node shards remove-node`").await;
     }
     assert_eq!(running.nodes[&spare].raft().status().await.unwrap().membership.voters().len(), 4);
 
