@@ -75,6 +75,9 @@ pub mod names {
     pub const APP_TIME: &str = "app.time_ns";
     /// Present while a `Replica` restores a snapshot.
     pub const APP_RESTORING: &str = "app.restoring";
+    /// Present if a `Replica` keeps changes: the last entry that it has applied, or 0 until it has fetched the changes that
+    /// the other members have kept.
+    pub const APP_CHANGES_THROUGH: &str = "app.changes_through";
 }
 
 /// What the counters of a status say about its node. A fact that the node does not report has its default value.
@@ -119,6 +122,9 @@ pub struct Facts {
     pub clock: Option<Duration>,
     /// Whether a `Replica` is restoring a snapshot.
     pub is_restoring: bool,
+    /// If a `Replica` keeps changes: the index up to which it has all that the members could give it. 0 while it fetches
+    /// those. Version 0.4.0 does not report it.
+    pub changes_through: Option<LogIndex>,
     /// Whether a `Replica` has yet to catch up after its start. Until then it skips requests for a checksum.
     pub is_replaying: bool,
     /// The last request for a checksum of its state that it has applied.
@@ -173,6 +179,7 @@ impl Facts {
             requires_time: get(names::APP_REQUIRES_TIME) == Some(1),
             clock: get(names::APP_CLOCK).map(Duration::from_nanos),
             is_restoring: has(names::APP_RESTORING),
+            changes_through: get(names::APP_CHANGES_THROUGH).map(LogIndex),
             is_replaying: has(names::CHECKSUM_REPLAYING),
             checksum: checksum.map(|(id, index)| ChecksumProgress {
                 id,
@@ -225,6 +232,7 @@ mod tests {
             ("app.requires_time=1", |facts| facts.requires_time = true),
             ("app.clock_ns=1000000", |facts| facts.clock = Some(Duration::from_millis(1))),
             ("app.restoring=1", |facts| facts.is_restoring = true),
+            ("app.changes_through=8", |facts| facts.changes_through = Some(LogIndex(8))),
             ("checksum.replaying=1", |facts| facts.is_replaying = true),
             ("checksum.id=7 checksum.index=9", |facts| facts.checksum = Some(BEGUN)),
             ("checksum.id=7 checksum.index=9 checksum.value=0", |facts| {

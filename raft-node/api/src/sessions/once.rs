@@ -134,12 +134,12 @@ impl<M: StateMachine> StateMachine for Once<M> {
 
     fn cut(&mut self) -> Result<Option<Box<dyn Cut>>, M::Error> {
         let cut = self.machine.cut()?;
-        let (any, sessions) = (!self.sessions.open.is_empty(), self.sessions.encode_table());
+        let (any, sessions) = (!self.sessions.open.is_empty(), self.sessions.encode_table(&[]));
         Ok(cut.map(|machine| Box::new(OnceCut { any, sessions, machine }) as Box<dyn Cut>))
     }
 
     fn restore(&mut self, meta: &SnapshotMeta, data: &mut dyn Read) -> Result<(), RestoreError<M::Error>> {
-        let (sessions, mut data) = Sessions::read_table(self.sessions.limits, data)?;
+        let (sessions, _, mut data) = Sessions::read_table(self.sessions.limits, data)?;
         self.machine.restore(meta, &mut data)?;
         self.sessions = sessions;
         Ok(())
@@ -175,16 +175,18 @@ impl Cut for OnceCut {
 /// The table of sessions at the head of a snapshot.
 #[doc(hidden)]
 impl Sessions<Vec<u8>> {
-    pub fn encode_table(&self) -> Vec<u8> {
+    /// The `appendix` is the machine's own. Every release reads a table that has one, and those up to 0.4.0 skip it.
+    pub fn encode_table(&self, appendix: &[u8]) -> Vec<u8> {
         let table = encode(&self.open, Vec::new());
-        [&MARK[..], &(table.len() as u64).to_be_bytes(), &table].concat()
+        [&MARK[..], &((table.len() + appendix.len()) as u64).to_be_bytes(), &table, appendix].concat()
     }
 
-    /// Returns the sessions, all of which count as changed, and the rest of the snapshot.
+    /// Returns the sessions, all of which count as changed, the appendix, and the rest of the snapshot.
     ///
     /// # Errors
     /// The table cannot be read or decoded.
-    pub fn read_table(limits: SessionLimits, data: &mut dyn Read) -> io::Result<(Self, impl Read)> {
+    pub fn read_table(limits: SessionLimits, data: &mut dyn Read) -> io::Result<(Self, Vec<u8>, impl Read)> {
+        let mut appendix = Vec::new();
         let (mut head, mut sessions) = (Vec::new(), Sessions::new(limits));
         data.take(MARK.len() as u64).read_to_end(&mut head)?;
         if head == MARK {
@@ -193,11 +195,13 @@ impl Sessions<Vec<u8>> {
             data.take(u64::from_be_bytes(length)).read_to_end(&mut bytes)?;
             let damaged =
                 |e| io::Error::new(io::ErrorKind::InvalidData, format!("the sessions cannot be decoded: {e:?}"));
-            sessions.open = postcard::from_bytes(&bytes).map_err(damaged)?;
+            let (open, rest) = postcard::take_from_bytes(&bytes).map_err(damaged)?;
+            sessions.open = open;
+            appendix = rest.to_vec();
             sessions.changed = sessions.open.keys().copied().collect();
             head.clear();
         }
-        Ok((sessions, io::Cursor::new(head).chain(data)))
+        Ok((sessions, appendix, io::Cursor::new(head).chain(data)))
     }
 
     /// In place of [`take_changed`](Self::take_changed), for a machine that does not store its sessions one by one.

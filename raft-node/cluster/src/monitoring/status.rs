@@ -32,7 +32,10 @@ impl GroupService for WithFindings {
 
     /// The findings have the application's counters, too.
     fn status(&self, caller: &str, request: &Request) -> Result<ServiceStatus, Response> {
-        self.service.status(caller, request).map(|_| status(&self.metrics, &self.findings))
+        let of_service = self.service.status(caller, request)?;
+        let mut found = status(&self.metrics, &self.findings);
+        found.not_ready = found.not_ready.or(of_service.not_ready);
+        Ok(found)
     }
 
     fn resolve(&self, caller: &str, request: &Request) -> Result<GroupId, Response> {

@@ -493,7 +493,7 @@ impl<A: Application> StateMachine for Machine<A> {
 
     fn cut(&mut self) -> Result<Option<Box<dyn Cut>>, Failure> {
         let _in_call = self.shared.work.begin_call();
-        let head = [format::version_head(self.progress.required_version), self.sessions.encode_table()].concat();
+        let head = [format::version_head(self.progress.required_version), self.sessions.encode_table(&[])].concat();
         let state = self.state.read().as_ref().ok_or(Failure::Gone)?.snapshot();
         let head = [stamp::snapshot_head(self.progress.time), head].concat();
         Ok(Some(Box::new(Snapshot { head, state, _in_progress: self.snapshots.clone() })))
@@ -506,7 +506,7 @@ impl<A: Application> StateMachine for Machine<A> {
         check_time::<A>(time.is_some()).map_err(RestoreError::Machine)?;
         let (required_version, mut data) = format::read_version_head(&mut data)?;
         check_version::<A>(required_version).map_err(RestoreError::Machine)?;
-        let (mut sessions, mut data) = Sessions::read_table(SessionLimits::default(), &mut data)?;
+        let (mut sessions, _, mut data) = Sessions::read_table(SessionLimits::default(), &mut data)?;
         let progress = Progress { applied: meta.last.index, required_version, restored: Some(meta.clone()), time };
         let mut keys = Keys::default();
         let records = if A::IS_ON_DISK { keys.records(&progress, sessions.take_changed()) } else { Vec::new() };

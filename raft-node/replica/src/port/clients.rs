@@ -182,7 +182,7 @@ impl<A: Application> Clients<A> {
         {
             return refuse(ticket, refusal);
         }
-        let by = admin::requester(&ticket);
+        let by = ticket.requester();
         if let Err(refusal) = self.authorize(by, admin, None, admin.action()) {
             return refuse(ticket, refusal);
         }

@@ -173,6 +173,13 @@ impl ConnectionSink {
         }
     }
 
+    /// Keeps a request that is [tracked](Self::track) out of the log of slow and large requests.
+    pub(super) fn exempt(&self, id: u64) {
+        if let Some(tracker) = &mut self.lock().tracker {
+            tracker.exempt(id);
+        }
+    }
+
     /// Tells the client that there was no room for these requests, and when to retry.
     pub(super) fn refuse(&self, ids: &[u64]) {
         self.decline(ids, &Response::Busy { retry_after: OVER_QUOTA });

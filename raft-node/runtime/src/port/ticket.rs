@@ -81,8 +81,7 @@ pub fn carry_out(requests: impl IntoIterator<Item = (Ticket, Request)>) {
             }
             request => {
                 let sink = ticket.settle();
-                let requester = Requester { user: Some(ticket.caller()), address: Some(ticket.origin.caller.address) };
-                administer(raft, request, requester, ticket.id, &sink);
+                administer(raft, request, ticket.requester(), ticket.id, &sink);
             }
         }
     }
@@ -119,6 +118,16 @@ impl Ticket {
     /// The address from which the caller has connected.
     pub fn address(&self) -> SocketAddr {
         self.origin.caller.address
+    }
+
+    /// The caller, for a line in the log.
+    pub fn requester(&self) -> Requester<'_> {
+        Requester { user: Some(self.caller()), address: Some(self.origin.caller.address) }
+    }
+
+    /// Keeps the request out of the log of slow and large requests, because it is meant to wait.
+    pub fn exempt_from_log(&self) {
+        self.origin.caller.sink.exempt(self.id);
     }
 
     /// Waits for one of the few turns that the caller has for long work, on all its connections together.

@@ -44,10 +44,6 @@ fn right_to(operation: &Operation) -> (Admin, Option<ShardId>) {
     }
 }
 
-pub(super) fn requester(ticket: &Ticket) -> Requester<'_> {
-    Requester { user: Some(ticket.caller()), address: Some(ticket.address()) }
-}
-
 impl<A: Application> Clients<A> {
     /// Checks a client's right to a `call`, in a `shard` or else in this group. A denial goes on the record.
     pub(super) fn authorize(
@@ -68,7 +64,7 @@ impl<A: Application> Clients<A> {
     pub(super) fn send_backup(&self, ticket: Ticket, piece: BackupPiece) {
         let raft = &self.router.raft;
         let allowed = if self.shared.home.is_none() && ShardId::of(raft.group()).is_none() {
-            self.authorize(requester(&ticket), Admin::Backup, None, Admin::Backup.action())
+            self.authorize(ticket.requester(), Admin::Backup, None, Admin::Backup.action())
         } else {
             // Of shards, a client gets only the files that its job offers.
             self.backups.is_sending(ticket.caller(), piece.backup).ok_or_else(|| {
@@ -120,9 +116,9 @@ impl<A: Application> Clients<A> {
     fn admit_job(self: &Arc<Self>, ticket: &Ticket, operation: &Operation) -> Result<Administrator, ReplicaError> {
         let (admin, shard) = right_to(operation);
         let call = shown_name(&operation.to_string());
-        self.authorize(requester(ticket), admin, None, &call)?;
+        self.authorize(ticket.requester(), admin, None, &call)?;
         if shard.is_some() {
-            self.authorize(requester(ticket), admin, shard, &call)?;
+            self.authorize(ticket.requester(), admin, shard, &call)?;
         }
         let (clients, name, address) = (self.clone(), ticket.caller().to_owned(), ticket.address());
         let check_shard = Box::new(move |shard| {

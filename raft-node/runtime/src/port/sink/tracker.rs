@@ -27,8 +27,8 @@ pub(crate) struct Tracker {
     summarize: Summarize,
     /// Each request has the slot that its id gives it.
     slots: [Option<Tracked>; SLOTS],
-    /// The ids of the requests for pieces of a backup. Their replies are meant to be large.
-    backups: BTreeSet<u64>,
+    /// The ids of the requests that are meant to be slow or large: those for pieces of a backup, and long polls.
+    exempt: BTreeSet<u64>,
 }
 
 /// The size of a command or a query. Other requests take as long as they take, and are not followed.
@@ -44,7 +44,7 @@ impl Tracker {
     pub(crate) fn new(name: &str, address: SocketAddr, summarize: Summarize) -> Option<Box<Self>> {
         let is_client = ClientConnection::node_named(name).is_none();
         let name = is_client.then(|| name.to_owned())?;
-        Some(Box::new(Tracker { name, address, summarize, slots: Default::default(), backups: BTreeSet::new() }))
+        Some(Box::new(Tracker { name, address, summarize, slots: Default::default(), exempt: BTreeSet::new() }))
     }
 
     /// Takes note of requests, each of which will [end](Self::end). A large one is always followed.
@@ -52,7 +52,7 @@ impl Tracker {
         let arrived = Instant::now();
         for (id, request) in requests {
             if matches!(request, Request::Backup { .. }) {
-                self.backups.insert(*id);
+                self.exempt(*id);
             }
             let slot = &mut self.slots[*id as usize % SLOTS];
             if size(request).is_some_and(|size| slot.is_none() || size >= LARGE_BYTES) {
@@ -61,12 +61,17 @@ impl Tracker {
         }
     }
 
+    /// Keeps a request that has not ended out of the log.
+    pub(super) fn exempt(&mut self, id: u64) {
+        self.exempt.insert(id);
+    }
+
     #[inline]
     pub(super) fn end(&mut self, id: u64, reply_bytes: usize) {
-        if self.backups.remove(&id) {
+        let tracked = self.slots[id as usize % SLOTS].take_if(|tracked| tracked.id == id);
+        if self.exempt.remove(&id) {
             return;
         }
-        let tracked = self.slots[id as usize % SLOTS].take_if(|tracked| tracked.id == id);
         let request = tracked.as_ref().map(|tracked| &tracked.request);
         let took = tracked.as_ref().map_or(Duration::ZERO, |tracked| tracked.arrived.elapsed());
         let load = Load { took, request_bytes: request.and_then(size).unwrap_or(0), reply_bytes };
