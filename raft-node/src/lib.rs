@@ -85,9 +85,9 @@ pub use raft_net::{CongestionControl, TlsIdentity, pki};
 pub use raft_node_replica::sqlite;
 pub use raft_node_replica::{
     Admin, Answering, App, AppError, BackgroundChecksum, BackgroundReads, Call, Change, Changes, ConcurrentReads,
-    DiskApp, EventError, Leadership, OnDisk, Queries, Record, Rejected, Remote, RemoteChanges, RemoteOptions, Replica,
-    ReplicaBuilder, ReplicaError, Replicated, SnapshotWriter, TryQueries, VerifyError, View, checksum,
-    snapshot_checksum, testing,
+    Cursor, DiskApp, EventError, GapCause, Leadership, OnDisk, ParseCursorError, Queries, Record, Rejected, Remote,
+    RemoteChanges, RemoteOptions, Replica, ReplicaBuilder, ReplicaError, Replicated, SnapshotWriter, TryQueries,
+    VerifyError, View, checksum, snapshot_checksum, testing,
 };
 pub use raft_node_replica::{AdminProgress, ShardsAdmin};
 pub use raft_node_shards::{NodePlacement, Placement, Shard, ShardId, ShardPlacement, Shards, ShardsBuilder, Trouble};

@@ -1,8 +1,6 @@
 //! One step of a replicated state: as a reader gets it, and as nodes keep and send it.
 //!
 //! ```text
-//! poll     postcard: `Poll`
-//! answer   postcard: `Found`
 //! events   a list in `MessagePack`, with names; nothing if there are none; UNENCODABLE if they cannot be encoded
 //! ```
 //!
@@ -15,23 +13,26 @@ use raft_net::harmless;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use crate::error::ReplicaError;
+use crate::cursor::Cursor;
+use crate::error::{GapCause, ReplicaError};
 use crate::format;
 
 /// No value of `MessagePack` begins with this byte.
 const UNENCODABLE: [u8; 1] = [0xc1];
 
-/// One step of the state: a command, or the passing of the agreed time. It is equal on all nodes.
+/// One step of the state: a command, or the passing of the agreed time. Apart from its cursor, it is equal on all nodes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Change<Command, Reply> {
     /// Its index in the log. Indexes rise, and leave out the entries that are not the application's.
     pub index: LogIndex,
+    /// Where a reader goes on that has this change. Store it in one transaction with the change's effect.
+    pub cursor: Cursor,
     /// The agreed time, if that is on.
     pub time: Option<Duration>,
     /// `None` if only the time has advanced, as for a deadline.
     pub command: Option<Command>,
-    /// The reply to the command. `None` also if it cannot be encoded and decoded.
+    /// The reply to the command. `None` if there is no command, or the stream ignores replies.
     pub reply: Option<Reply>,
     events: Vec<u8>,
 }
@@ -94,52 +95,26 @@ pub struct Item {
 }
 
 impl Item {
-    /// The change with the reader's types.
-    ///
-    /// # Errors
-    /// A command that the reader cannot decode is a gap for that reader. It may be of a newer version of the application.
-    pub fn decode<Command: DeserializeOwned, Reply: DeserializeOwned>(
-        &self,
+    /// The change with the reader's types, which may be of an older version of the application.
+    pub(crate) fn decode<Command: DeserializeOwned, Reply: DeserializeOwned>(
+        self,
+        cursor: Cursor,
+        with_reply: bool,
     ) -> Result<Change<Command, Reply>, ReplicaError> {
-        let Item { index, time, .. } = *self;
-        let mut change = Change { index, time, command: None, reply: None, events: self.events.clone() };
-        if !self.command.is_empty() {
-            let command = format::decode(format::COMMAND, &self.command[..]).map_err(|why| {
-                tracing::warn!(%index, why, "a reader misses a change, because it cannot decode the command");
-                ReplicaError::missed(index)
-            })?;
-            change.command = Some(command);
-            change.reply = format::decode_reply(&self.reply).ok().map(|(_, reply)| reply);
+        let Item { index, time, command, reply, events } = self;
+        let gap = |part: &str, why: String| {
+            tracing::warn!(%index, why, "a reader misses a change, because it cannot decode the {part}");
+            ReplicaError::Missed { resume_after: index, cause: GapCause::Undecodable }
+        };
+        let mut change = Change { index, cursor, time, command: None, reply: None, events };
+        if !command.is_empty() {
+            change.command = Some(format::decode(format::COMMAND, &command).map_err(|why| gap("command", why))?);
+            if with_reply {
+                change.reply = Some(format::decode_reply(&reply).map_err(|why| gap("reply", why))?.1);
+            }
         }
         Ok(change)
     }
-}
-
-/// Asks a node for the changes after an index.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Poll {
-    /// The reader's position.
-    pub after: LogIndex,
-    /// How long the node may wait, for a change or for other nodes.
-    pub wait: Duration,
-}
-
-/// The answer to a [`Poll`].
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Found {
-    /// The next changes.
-    Page(Page),
-    /// The reader has missed changes, and goes on after this index.
-    Gap(LogIndex),
-}
-
-/// All changes after a reader's position, up to an index.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Page {
-    /// The changes, in order. There may be none.
-    pub items: Vec<Item>,
-    /// The index up to which the page is complete. It is never below the reader's position.
-    pub through: LogIndex,
 }
 
 #[cfg(test)]
@@ -154,8 +129,15 @@ mod tests {
         }
     }
 
+    fn decode<C: DeserializeOwned, R: DeserializeOwned>(
+        item: Item,
+        replies: bool,
+    ) -> Result<Change<C, R>, ReplicaError> {
+        item.decode(Cursor::unnamed(LogIndex::ZERO), replies)
+    }
+
     fn with_events(events: &[impl Serialize]) -> Change<(), ()> {
-        Item { events: encode_events(events), ..Item::default() }.decode().unwrap()
+        decode(Item { events: encode_events(events), ..Item::default() }, true).unwrap()
     }
 
     #[test]
@@ -167,9 +149,17 @@ mod tests {
     }
 
     #[test]
-    fn a_command_that_the_reader_does_not_know_is_an_announced_gap() {
+    fn a_command_or_a_reply_that_the_reader_cannot_decode_is_an_announced_gap() {
+        let index = LogIndex(4);
         let command = format::encode(format::COMMAND, &"text").unwrap();
-        let item = Item { index: LogIndex(4), command, ..Item::default() };
-        assert_eq!(item.decode::<u8, ()>(), Err(ReplicaError::missed(LogIndex(4))));
+        let item = Item { index, command, reply: format::encode_reply(index, &7), ..Item::default() };
+        let without_reply = Item { reply: format::encode_reply(index, &Unencodable), ..item.clone() };
+        let gap = Some(ReplicaError::Missed { resume_after: index, cause: GapCause::Undecodable });
+        assert_eq!(decode::<String, u8>(item.clone(), true).unwrap().reply, Some(7));
+        assert_eq!(decode::<u8, u8>(item.clone(), false).err(), gap);
+        for item in [item, without_reply] {
+            assert_eq!(decode::<String, String>(item.clone(), true).err(), gap);
+            assert_eq!(decode::<String, String>(item, false).unwrap().command.unwrap(), "text");
+        }
     }
 }

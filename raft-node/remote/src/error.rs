@@ -3,6 +3,9 @@
 use raft_core::LogIndex;
 use raft_node_client::retry::{Failure, GivenUp};
 use raft_node_client::{Error, NotFound};
+use serde::{Deserialize, Serialize};
+
+use crate::cursor::Cursor;
 
 /// Why a call of a `Replica` or a `Remote` has failed. What can be retried safely has been retried already.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -29,12 +32,40 @@ pub enum ReplicaError {
     #[error("this node no longer leads in the task's term")]
     NotLeader,
     /// Only from `Changes::next`: the stream has a gap.
-    #[error("changes up to index {resume_after} were missed: the reader was too slow, or the node has not kept them")]
+    #[error("changes up to index {resume_after} were missed: {cause}")]
     #[non_exhaustive]
     Missed {
         /// The stream goes on after this index.
         resume_after: LogIndex,
+        /// What is wrong with the reader's copy.
+        cause: GapCause,
     },
+    /// Only from `Changes::next`: the cursor is from another shard, or from a cluster that this one was not restored from.
+    /// The stream does not go on.
+    #[error("the cursor is from elsewhere: {0}")]
+    ForeignCursor(String),
+}
+
+/// Why a stream has a [gap](ReplicaError::Missed). In each case, reading the state makes the reader's copy right again.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
+#[non_exhaustive]
+pub enum GapCause {
+    /// The reader lacks changes that no node has kept. Those that it has still count.
+    #[error("the reader was too slow, or the nodes have not kept them")]
+    NotKept,
+    /// The reader has changes that a restore or a recovery has undone. It may lack others, too.
+    #[error("a restore or a recovery has undone changes that the reader has")]
+    Undone,
+    /// It may be either of those, or neither. The reader has only an index, or data of version 0.4.0 were restored.
+    #[error("the reader may lack changes, or have some that a restore or a recovery has undone")]
+    Unknown,
+    /// Nothing is lost, but the reader cannot decode the command or the reply of one change. Its log says why. A newer
+    /// program can go on from the cursor before that change.
+    #[error("the reader cannot decode the command or the reply of that change")]
+    Undecodable,
+    /// One change has more than 48 MiB, so it is sent to no other process.
+    #[error("that change is too large to be sent")]
+    TooLarge,
 }
 
 impl ReplicaError {
@@ -43,9 +74,13 @@ impl ReplicaError {
         matches!(self, ReplicaError::OutcomeUnknown(_) | ReplicaError::ReplyLost(_))
     }
 
-    /// Makes a [`Missed`](Self::Missed).
-    pub fn missed(resume_after: LogIndex) -> Self {
-        ReplicaError::Missed { resume_after }
+    /// For a reader with the cursor `given`, at a stream that has the cursor `own`.
+    pub(crate) fn foreign(given: Cursor, own: Cursor) -> Self {
+        let describe = |cursor: Cursor| match cursor.shard {
+            Some(shard) => format!("shard {shard} of the cluster {:016x}", cursor.cluster),
+            None => format!("the cluster {:016x}", cursor.cluster),
+        };
+        ReplicaError::ForeignCursor(format!("it belongs to {}, and this is {}", describe(given), describe(own)))
     }
 
     /// The error with which a request ends, if its last attempt has ended with this one. `doubt` says why an earlier

@@ -22,11 +22,12 @@
 //!
 //! An administrator's `Remote` also [takes a backup](Remote::back_up), and [administers shards](Remote::admin).
 //!
-//! The public modules have what a `Remote` shares with the nodes: encodings, backups, and the pool of sessions. A client needs
-//! none of them. Their bytes stay compatible, but their items may change with any release.
+//! The public modules have what a `Remote` shares with the nodes: encodings, backups, the rules of cursors, and the pool of sessions.
+//! A client needs none of them. Their bytes stay compatible, but their items may change with any release.
 #![forbid(unsafe_code)]
 
 // Each module imports only those above it.
+mod cursor;
 mod error;
 pub mod format;
 pub mod wire;
@@ -40,6 +41,9 @@ pub mod job;
 mod admin;
 
 pub mod change;
+pub mod lineage;
+pub mod poll;
+pub mod reader;
 pub mod sessions;
 
 mod changes;
@@ -49,7 +53,8 @@ mod remote;
 pub use admin::{AdminProgress, ShardsAdmin};
 pub use change::{Change, EventError};
 pub use changes::{ChangeSource, Polled, RemoteChanges};
-pub use error::ReplicaError;
+pub use cursor::{Cursor, ParseCursorError};
+pub use error::{GapCause, ReplicaError};
 pub use placement::{NodePlacement, Placement, ShardPlacement};
 pub use raft_core::{LogIndex, NodeId};
 pub use raft_net::{TlsIdentity, pki};

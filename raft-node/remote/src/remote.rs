@@ -21,6 +21,7 @@ use tokio::task::JoinSet;
 use crate::admin::ShardsAdmin;
 use crate::backup;
 use crate::changes::{ChangeSource, Polled, RemoteChanges};
+use crate::cursor::Cursor;
 use crate::error::ReplicaError;
 use crate::sessions::{ByClient, Pool};
 use crate::wire;
@@ -252,13 +253,18 @@ impl<C, R, Q, A> Remote<C, R, Q, A> {
         backup::back_up(self.client(), to.as_ref().to_owned()).await
     }
 
-    /// A stream of the changes after `index`. It goes on at another node when its node fails.
+    /// A stream of the changes after `cursor`. It goes on at another node when its node fails.
     ///
-    /// The index is that of a change, or comes from [`submit_with_index`](Self::submit_with_index) or
-    /// [`query_with_index`](Self::query_with_index). To begin a copy of the state, and after a gap, send a query for the
-    /// state, and follow the changes after its index.
+    /// The cursor is that of a change. To begin a copy of the state, and after a gap, get one with the state, from
+    /// [`query_with_cursor`](Self::query_with_cursor).
     ///
-    /// The nodes must have called `keep_changes`, and must allow this client to watch.
+    /// The nodes must have called `keep_changes`, and must allow this client to watch. Nodes of version 0.4.0 refuse the call.
+    pub fn changes_from(&self, cursor: Cursor) -> RemoteChanges<C, R, Q, A> {
+        RemoteChanges::from_cursor(self.inner.clone(), cursor)
+    }
+
+    /// Like [`changes_from`](Self::changes_from), but begins after `index`, as from
+    /// [`submit_with_index`](Self::submit_with_index). An index names neither its cluster nor its shard, so store cursors.
     pub fn changes_after(&self, index: LogIndex) -> RemoteChanges<C, R, Q, A> {
         RemoteChanges::after(self.inner.clone(), index)
     }
@@ -317,7 +323,16 @@ impl<C, R, Q: Serialize, A: DeserializeOwned> Remote<C, R, Q, A> {
     /// # Errors
     /// As for `query`.
     pub async fn query_with_index(&self, query: Q) -> Result<(LogIndex, A), ReplicaError> {
-        self.run_query(query, Consistency::Linearizable).await
+        wire::decode_answer(&self.run_query(wire::QUERY, query, Consistency::Linearizable).await?)
+    }
+
+    /// Like [`query`](Self::query), and also returns the cursor of the very state that was read, for
+    /// [`changes_from`](Self::changes_from).
+    ///
+    /// # Errors
+    /// As for `query`. Nodes of version 0.4.0 refuse the call.
+    pub async fn query_with_cursor(&self, query: Q) -> Result<(Cursor, A), ReplicaError> {
+        wire::decode_answer_with_cursor(&self.run_query(wire::QUERY_CURSOR, query, Consistency::Linearizable).await?)
     }
 
     /// Like [`query`](Self::query), but from whatever one member has applied, so it needs no majority. The answer may be
@@ -326,11 +341,11 @@ impl<C, R, Q: Serialize, A: DeserializeOwned> Remote<C, R, Q, A> {
     /// # Errors
     /// As for `query`.
     pub async fn query_stale(&self, query: Q) -> Result<A, ReplicaError> {
-        Ok(self.run_query(query, Consistency::Stale).await?.1)
+        Ok(wire::decode_answer(&self.run_query(wire::QUERY, query, Consistency::Stale).await?)?.1)
     }
 
-    async fn run_query(&self, query: Q, consistency: Consistency) -> Result<(LogIndex, A), ReplicaError> {
-        let body = wire::encode_query(&query)?;
-        wire::decode_answer(&self.inner.read(body.into(), consistency).await?)
+    async fn run_query(&self, tag: [u8; 4], query: Q, consistency: Consistency) -> Result<Bytes, ReplicaError> {
+        let body = wire::encode_query(tag, &query)?;
+        self.inner.read(body.into(), consistency).await
     }
 }

@@ -6,7 +6,9 @@
 //!   done   the `Answer` of the sessions, which holds the reply
 //! read     QUERY | value
 //!   done   index of the state that was read, u64 LE | value
-//! read     WATCH | a poll for changes: see the module `change`
+//! read     QUERY_CURSOR | value
+//!   done   postcard: the cursor of the state that was read | the same as for QUERY
+//! read     WATCH or WATCH_CURSOR | a poll for changes: see the module `poll`
 //! either   COUNTED | number of shards, u32 LE | one of the above      from a client that sets that number
 //! ```
 //!
@@ -20,6 +22,7 @@ use raft_net::harmless;
 use serde::de::{DeserializeOwned, IgnoredAny};
 use serde::{Deserialize, Serialize};
 
+use crate::cursor::Cursor;
 use crate::error::ReplicaError;
 use crate::format;
 
@@ -27,8 +30,11 @@ const SUBMIT: [u8; 4] = *b"\xf5rs1";
 const OPEN: [u8; 4] = *b"\xf5ro1";
 /// The tag of a query.
 pub const QUERY: [u8; 4] = *b"\xf5rq1";
-/// The tag of a poll for changes.
-pub const WATCH: [u8; 4] = *b"\xf5rw1";
+/// The tag of a query whose answer comes with a cursor.
+pub const QUERY_CURSOR: [u8; 4] = *b"\xf5rq2";
+/// The tags of a poll for changes.
+pub(crate) const WATCH: [u8; 4] = *b"\xf5rw1";
+pub(crate) const WATCH_CURSOR: [u8; 4] = *b"\xf5rw2";
 const COUNTED: [u8; 4] = *b"\xf5rn1";
 /// What all tags begin with.
 const FAMILY: [u8; 2] = *b"\xf5r";
@@ -124,12 +130,12 @@ pub fn decode_reply<R: DeserializeOwned>(reply: &[u8]) -> Result<(LogIndex, R), 
     format::decode_outcome(reply)
 }
 
-/// The body of a read with a caller's query.
+/// The body of a read with a caller's query. The `tag` is [`QUERY`] or [`QUERY_CURSOR`].
 ///
 /// # Errors
 /// The query is too long, or cannot be encoded.
-pub fn encode_query(query: &impl Serialize) -> Result<Vec<u8>, ReplicaError> {
-    encode_within(QUERY_BYTES, &QUERY, query)
+pub fn encode_query(tag: [u8; 4], query: &impl Serialize) -> Result<Vec<u8>, ReplicaError> {
+    encode_within(QUERY_BYTES, &tag, query)
         .map_err(|why| ReplicaError::Refused(format!("the query cannot be encoded: {why}")))
 }
 
@@ -139,6 +145,16 @@ pub fn encode_query(query: &impl Serialize) -> Result<Vec<u8>, ReplicaError> {
 /// The answer is no `A`.
 pub fn decode_answer<A: DeserializeOwned>(answer: &[u8]) -> Result<(LogIndex, A), ReplicaError> {
     format::decode_reply(answer).map_err(|why| ReplicaError::Refused(format!("the answer cannot be decoded: {why}")))
+}
+
+/// Like [`decode_answer`], for a query with the tag [`QUERY_CURSOR`].
+///
+/// # Errors
+/// The answer is no `A`.
+pub fn decode_answer_with_cursor<A: DeserializeOwned>(answer: &[u8]) -> Result<(Cursor, A), ReplicaError> {
+    let (cursor, answer) = postcard::take_from_bytes(answer)
+        .map_err(|error| ReplicaError::Refused(format!("the answer has no cursor: {error:?}")))?;
+    Ok((cursor, decode_answer(answer)?.1))
 }
 
 /// Like [`format::decode`], for a client's bytes. A value that is nested too deeply would overflow the stack, which ends
@@ -159,12 +175,24 @@ pub fn decode_untrusted<T: DeserializeOwned>(tag: [u8; 4], bytes: &[u8]) -> Resu
     }
 }
 
-/// The answer to a query that has read the state at `index`.
+/// The state that a query has read.
+#[derive(Clone, Copy, Debug)]
+pub struct ReadAt {
+    /// Its last entry.
+    pub index: LogIndex,
+    /// Its cursor, if the query has the tag [`QUERY_CURSOR`].
+    pub cursor: Option<Cursor>,
+}
+
+/// The answer to a query.
 ///
 /// # Errors
 /// The answer is too long, or cannot be encoded.
-pub fn encode_answer<T: Serialize>(index: LogIndex, answer: &T) -> Result<Vec<u8>, String> {
-    encode_within(ANSWER_BYTES, &index.0.to_le_bytes(), answer)
+pub fn encode_answer<T: Serialize>(at: ReadAt, answer: &T) -> Result<Vec<u8>, String> {
+    let index = at.index.0.to_le_bytes();
+    let Some(cursor) = at.cursor else { return encode_within(ANSWER_BYTES, &index, answer) };
+    let cursor = postcard::to_vec(&cursor).map_err(|error| format!("{error:?}"))?;
+    encode_within(ANSWER_BYTES + cursor.len(), &[&cursor[..], &index].concat(), answer)
 }
 
 /// Like [`format::encode`], but gives up beyond `limit` bytes.
@@ -207,6 +235,8 @@ impl Write for Limited {
 mod tests {
     use super::*;
 
+    const AT: ReadAt = ReadAt { index: LogIndex(3), cursor: None };
+
     #[test]
     fn the_bytes_on_the_wire_stay_as_they_are() {
         let place = Some(Place { session: 7, serial: 258 });
@@ -219,7 +249,13 @@ mod tests {
             assert_eq!(Submission::decode(bytes), Some(submission));
             assert_eq!(Submission::decode(&bytes[..bytes.len() - 2]), None);
         }
-        assert_eq!(encode_answer(LogIndex(3), &7).unwrap(), b"\x03\0\0\0\0\0\0\0\x07");
+        let plain = b"\x03\0\0\0\0\0\0\0\x07";
+        assert_eq!(encode_answer(AT, &7).unwrap(), plain);
+        let cursor = Cursor::unnamed(LogIndex(3));
+        let answer = encode_answer(ReadAt { cursor: Some(cursor), ..AT }, &7).unwrap();
+        assert_eq!(answer, [&postcard::to_vec(&cursor.to_string()).unwrap()[..], plain].concat());
+        assert_eq!(decode_answer_with_cursor(&answer), Ok((cursor, 7)));
+        assert_eq!(encode_query(QUERY_CURSOR, &7).unwrap(), b"\xf5rq2\x07");
     }
 
     #[test]
@@ -252,7 +288,7 @@ mod tests {
     #[test]
     fn an_answer_has_a_limit() {
         let megabyte = "x".repeat(1 << 20);
-        assert!(encode_answer(LogIndex(1), &[&megabyte; 31]).is_ok());
-        assert!(encode_answer(LogIndex(1), &[&megabyte; 32]).unwrap_err().contains("more than"));
+        assert!(encode_answer(AT, &[&megabyte; 31]).is_ok());
+        assert!(encode_answer(AT, &[&megabyte; 32]).unwrap_err().contains("more than"));
     }
 }

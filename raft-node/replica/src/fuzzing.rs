@@ -50,8 +50,8 @@ fn machine() -> Machine<Notes> {
     Machine::alone(Notes::default()).expect("it has no disk")
 }
 
-fn restore(machine: &mut Machine<Notes>, mut snapshot: &[u8]) -> bool {
-    let meta = SnapshotMeta { last: LogId::new(Term(1), LogIndex(100)), membership: Membership::default() };
+fn restore(machine: &mut Machine<Notes>, mut snapshot: &[u8], index: LogIndex) -> bool {
+    let meta = SnapshotMeta { last: LogId::new(Term(1), index), membership: Membership::default() };
     machine.restore(&meta, &mut snapshot).is_ok()
 }
 
@@ -85,7 +85,7 @@ fn from_client(data: &[u8]) -> bool {
 pub fn typed(data: &[u8]) -> bool {
     let mut node = machine();
     let blank = cut(&mut node);
-    let is_snapshot = restore(&mut node, data);
+    let is_snapshot = restore(&mut node, data, LogIndex(100));
     assert!(is_snapshot || cut(&mut node) == blank, "a refused snapshot has changed the state");
 
     let reply = format::decode_outcome::<Option<Note>>(data);
@@ -106,7 +106,7 @@ pub fn typed(data: &[u8]) -> bool {
     if !has_stopped {
         let snapshot = cut(&mut node);
         let mut other = machine();
-        assert!(restore(&mut other, &snapshot), "its own snapshot is refused");
+        assert!(restore(&mut other, &snapshot, node.applied()), "its own snapshot is refused");
         assert_eq!(cut(&mut other), snapshot);
     }
     let is_record = records::load(vec![(0, data.to_vec()), (1, data.to_vec())]).is_ok();

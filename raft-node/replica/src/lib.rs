@@ -61,5 +61,7 @@ pub use port::rights::{Admin, Answering, Call, Queries, TryQueries};
 pub use raft_core::{LogIndex, NodeId, Role};
 pub use raft_net::{CongestionControl, TlsIdentity, pki};
 pub use raft_node_remote::{AdminProgress, ShardsAdmin};
-pub use raft_node_remote::{Change, EventError, Remote, RemoteChanges, RemoteOptions};
+pub use raft_node_remote::{
+    Change, Cursor, EventError, GapCause, ParseCursorError, Remote, RemoteChanges, RemoteOptions,
+};
 pub use state::view::View;

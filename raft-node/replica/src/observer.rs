@@ -46,6 +46,10 @@ impl Application for Observer {
         self.shared.work.is_in_call()
     }
 
+    fn lacks(&self) -> Option<String> {
+        self.shared.not_ready()
+    }
+
     fn counters(&self) -> Vec<(&'static str, u64)> {
         self.shared.counters()
     }

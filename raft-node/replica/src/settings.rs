@@ -8,6 +8,7 @@ use raft_core::GroupId;
 use raft_node_runtime::cluster::route::Router;
 
 use crate::application::replicated::{Application, Replicated, State};
+use crate::peers::backfill::Fetches;
 use crate::port::clients::Clients;
 use crate::port::rights::{Call, Rights, TryQueries};
 use crate::port::service::ReplicaService;
@@ -33,6 +34,7 @@ pub struct ReplicaSettings<A> {
     /// By how many nanoseconds the clock of a test cluster's node is ahead of the system's.
     pub(crate) clock_offset: i128,
     pub(crate) ignored_deadline: IgnoredDeadline,
+    fetches: Arc<Fetches>,
 }
 
 impl<A> Default for ReplicaSettings<A> {
@@ -45,6 +47,7 @@ impl<A> Default for ReplicaSettings<A> {
             rights: Rights::default(),
             clock_offset: 0,
             ignored_deadline: IgnoredDeadline::default(),
+            fetches: Arc::default(),
         }
     }
 }
@@ -87,6 +90,7 @@ impl<A: Replicated> ReplicaSettings<A> {
             rights: self.rights.of_home(),
             clock_offset: self.clock_offset,
             ignored_deadline: self.ignored_deadline.clone(),
+            fetches: self.fetches.clone(),
         }
     }
 
@@ -107,7 +111,7 @@ impl<A: Replicated> ReplicaSettings<A> {
         A: Application,
     {
         let clients = Clients::new(router.clone(), shared.clone(), state, self.rights.clone());
-        ReplicaService::new(router, shared, clients)
+        ReplicaService::new(router, shared, clients, self.fetches.clone())
     }
 }
 
@@ -141,8 +145,10 @@ macro_rules! replica_setters {
         }
 
         /// Keeps so many bytes of the last [changes](Replica::changes) in memory, from the start and with or without readers. A
-        /// reader can then go on [from its index](Replica::changes_after) at any node, also after restarts. A node that lacks
-        /// changes asks the other members, so set this on all nodes. A remote reader needs it in any case.
+        /// reader can then go on [from its cursor](Replica::changes_from) at any node. A remote reader needs this in any case.
+        ///
+        /// Set the same limit on all nodes. A node that starts fetches the changes from the other members, and is
+        /// [ready](Replica::ready) only then. So a rolling restart loses none.
         ///
         /// A change counts with its command, its reply, its events and 192 bytes more. The newest change is kept whatever its
         /// size is. Each shard has this limit for itself. With 0, the default, 32 MiB are kept while this node has a reader.

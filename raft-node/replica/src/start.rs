@@ -4,12 +4,14 @@ use std::path::Path;
 use std::sync::Arc;
 
 use raft_net::PeerIdentity;
+use raft_net::founding::Stated;
 use raft_node_client::Dialler;
 #[cfg(feature = "monitoring")]
 use raft_node_cluster::monitoring::Monitoring;
+use raft_node_remote::lineage::History;
 use raft_node_runtime::layout::Layout;
 use raft_node_runtime::repair::{Cause, Repair, Repairs};
-use raft_node_runtime::{Backup, Builder, EmptyNode, Node, NodeSettings, StartError, Survivor};
+use raft_node_runtime::{Backup, Builder, EmptyNode, Node, NodeSettings, StartError, Survivor, founding};
 use raft_storage::Identity;
 
 use crate::advice::{ForReplica, ForShards};
@@ -23,6 +25,7 @@ use crate::observer::Observer;
 use crate::peers::{members, route};
 use crate::settings::ReplicaSettings;
 use crate::state::home::Home;
+use crate::state::shared::Shared;
 
 /// A home group that is yet to be opened.
 pub(crate) struct HomeGroup<A> {
@@ -113,6 +116,7 @@ impl<A: Replicated> HomeGroup<A> {
         if !node.tls()?.names_hosts() {
             shared.own_address = node.peers.get(&id).cloned();
         }
+        name_as_stored(&shared, node.data_dir()?);
         let shared = Arc::new(shared);
         // Probes get an answer while the application is opened, which can take minutes.
         #[cfg(feature = "monitoring")]
@@ -133,6 +137,8 @@ impl<A: Replicated> HomeGroup<A> {
         let (launched, marker) = launched?;
 
         let router = launched.router();
+        let stated = router.raft.foundings().own();
+        shared.feed.name_with(move || history_of(*stated.borrow()));
         let service = settings.service(router.clone(), shared.clone(), state.clone());
         let own = cfg_select! {
             feature = "monitoring" => match monitoring {
@@ -171,6 +177,7 @@ impl<A: Replicated> HomeGroup<A> {
         let owner = self.owner();
         let mut shared = self.settings.shared();
         shared.home = self.shards;
+        name_as_stored(&shared, node.data_dir()?);
         let machine = Machine::new(State::default(), Arc::new(shared));
         self.opener.open(machine, node.data_dir()?, owner)
     }
@@ -178,6 +185,18 @@ impl<A: Replicated> HomeGroup<A> {
     fn owner(&self) -> Owner {
         if self.shards.is_some() { Owner::Shards } else { Owner::Replica }
     }
+}
+
+/// The history of a home group has the UUID of its cluster, since each restore and recovery draws a new one.
+fn history_of(stated: Stated) -> Option<History> {
+    let id = stated.id()?.0.get();
+    Some(History { cluster: id, shard: None, id })
+}
+
+/// Names the history of a node that does not run yet. If the file cannot be read, a later step reports that.
+fn name_as_stored(shared: &Shared, data_dir: &Path) {
+    let history = founding::stored(data_dir).ok().and_then(history_of);
+    shared.feed.name_with(move || history);
 }
 
 fn normalize_peers(node: &mut NodeSettings) -> Result<(), StartError> {

@@ -18,7 +18,7 @@ use crate::admin;
 use crate::copies::Copies;
 use crate::follow::Follower;
 use crate::handle::Shards;
-use crate::host::{Host, Open};
+use crate::host::{Host, Known, Open};
 use crate::map::{MAX_SHARDS, Map};
 use crate::route;
 use crate::steps::Own;
@@ -150,10 +150,12 @@ impl<A: Replicated> ShardsBuilder<A> {
         if self.replica.shard_count.is_some_and(|count| !(1..=MAX_SHARDS).contains(&(count as usize))) {
             return Err(StartError::Setting(format!("`shard_count` must be 1 to {MAX_SHARDS}")).into());
         }
-        let known = watch::Sender::default();
+        let known = watch::Sender::<Known>::default();
         let candidates = |home| route::candidates(known.subscribe(), home);
         let (groups, home) =
             Groups::start(self.node, self.replica, Map::default(), |map| map.shard_count, candidates).await?;
+        let map = known.subscribe();
+        groups.name_histories_with(move |group| map.borrow().history_id(group));
         let host = Arc::new(Host {
             own: Own { id: home.id(), disk: groups.node().disk_id() },
             zone: self.zone,

@@ -13,7 +13,7 @@ use raft_node_replica::{Replica, ReplicaError, Replicated};
 use raft_node_runtime::cluster::trouble::Trouble;
 use raft_node_runtime::{Fatal, Raft};
 use tokio::sync::Mutex;
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout_at};
 
 use crate::copies::CopyState;
 use crate::follow::Follower;
@@ -89,6 +89,24 @@ impl<A: Replicated> Shards<A> {
     /// [`ReplicaError::Unavailable`] if a majority of all nodes does not answer, or [`ReplicaError::Stopped`].
     pub async fn placement(&self) -> Result<Placement, ReplicaError> {
         Ok(overview::of(&*self.host.newest_map().await?))
+    }
+
+    /// Waits until this node has the newest map, and has opened its copies. If it
+    /// [keeps changes](crate::ShardsBuilder::keep_changes), the copies have also caught up, and have fetched the changes that the
+    /// others keep. Other calls do not need this, but a rolling restart does, before it stops the next node.
+    ///
+    /// # Errors
+    /// [`ReplicaError::Unavailable`] after the timeout, or [`ReplicaError::Stopped`].
+    pub async fn ready(&self) -> Result<(), ReplicaError> {
+        let end = Instant::now() + self.host.timeout();
+        self.host.newest_map().await?;
+        let late =
+            |_| ReplicaError::Unavailable("this node still opens its copies, or fetches their changes".to_owned());
+        tokio::select! {
+            biased;
+            _ = self.raft().stopped() => Err(ReplicaError::Stopped),
+            outcome = timeout_at(end, self.host.backfilled()) => outcome.map_err(late),
+        }
     }
 
     /// What this node found wrong with shards at its last check, the worst first. It checks once a second. Some

@@ -12,7 +12,7 @@ use raft_node_replica::{Replica, ReplicaError, Replicated};
 use raft_node_runtime::GroupError;
 use tokio::sync::{Mutex, watch};
 
-use crate::copies::Copies;
+use crate::copies::{Copies, CopyState};
 use crate::map::{Command, Map};
 use crate::steps::Own;
 
@@ -126,6 +126,21 @@ impl<A: Replicated> Host<A> {
         self.groups.delete(group, async move { node.force_delete_group(group).await }).await
     }
 
+    /// Waits until the node has opened its copies, and those that vote have fetched the changes that the others keep.
+    pub(crate) async fn backfilled(&self) {
+        // Neither channel closes.
+        let _ = self.known.subscribe().wait_for(|known| known.is_confirmed).await;
+        let mut states = self.copies.watch();
+        for (group, _) in self.copies.all() {
+            let Some(key @ (shard, _)) = ShardId::of(group) else { continue };
+            let _ = states.wait_for(|states| !matches!(states.get(&key), Some(CopyState::Opening))).await;
+            let votes = |copy: &Replica<A>| copy.raft().watch().borrow().membership.is_voter(self.own.id);
+            if let Some((_, copy)) = self.copies.get(shard).filter(|(_, copy)| votes(copy)) {
+                Groups::backfilled(&copy).await;
+            }
+        }
+    }
+
     /// This node's copy of a shard, if it may serve calls. One that has no vote is being filled, or has been removed.
     pub(crate) fn serving(&self, shard: ShardId) -> Option<Replica<A>> {
         let (generation, copy) = self.copies.get(shard)?;
@@ -136,6 +151,12 @@ impl<A: Replicated> Host<A> {
 }
 
 impl Known {
+    /// The id of the history of a `group`, if that is a shard's present generation.
+    pub(crate) fn history_id(&self, group: GroupId) -> Option<u64> {
+        let (shard, generation) = ShardId::of(group)?;
+        Some(self.map.shards.get(&shard).filter(|entry| entry.generation == generation)?.history_id(shard))
+    }
+
     /// Whether a copy may serve calls, whose group has so many `voters`.
     pub(crate) fn lets_serve(&self, shard: ShardId, generation: u32, voters: usize) -> bool {
         let is_allowed = match self.map.shards.get(&shard) {

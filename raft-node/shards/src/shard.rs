@@ -10,7 +10,7 @@ use raft_core::LogIndex;
 use raft_node_api::ShardId;
 use raft_node_remote::wire;
 use raft_node_replica::groups::RemoteGroup;
-use raft_node_replica::{RemoteChanges, Replica, ReplicaError, Replicated, TryQueries, VerifyError};
+use raft_node_replica::{Cursor, RemoteChanges, Replica, ReplicaError, Replicated, TryQueries, VerifyError};
 use raft_node_runtime::Raft;
 
 use crate::host::Host;
@@ -92,21 +92,43 @@ impl<A: Replicated> Shard<A> {
     where
         A::State: TryQueries,
     {
-        if let Some(copy) = self.usable_copy() {
-            let encoded = wire::encode_query(&query)?;
-            if let Some(answer) = self.host.groups.query(&copy, &encoded).await {
-                return wire::decode_answer(&answer?);
-            }
+        self.ask(wire::encode_query(wire::QUERY, &query)?, wire::decode_answer).await
+    }
+
+    /// Like [`query`](Self::query), and also returns the cursor of the very state that was read, for
+    /// [`changes_from`](Self::changes_from).
+    ///
+    /// # Errors
+    /// As for `query`.
+    pub async fn query_with_cursor(
+        &self,
+        query: <A::State as TryQueries>::Query,
+    ) -> Result<(Cursor, <A::State as TryQueries>::Answer), ReplicaError>
+    where
+        A::State: TryQueries,
+    {
+        self.ask(wire::encode_query(wire::QUERY_CURSOR, &query)?, wire::decode_answer_with_cursor).await
+    }
+
+    async fn ask<T>(&self, query: Vec<u8>, decode: fn(&[u8]) -> Result<T, ReplicaError>) -> Result<T, ReplicaError> {
+        if let Some(copy) = self.usable_copy()
+            && let Some(answer) = self.host.groups.query(&copy, &query).await
+        {
+            return decode(&answer?);
         }
         self.check_running()?;
         self.host.confirm_shard_count().await?;
-        let encoded = wire::encode_query(&query)?;
-        wire::decode_answer(&Box::pin(self.remote().query(encoded.into())).await?)
+        decode(&Box::pin(self.remote().query(query.into())).await?)
     }
 
-    /// A stream of the shard's changes after `index`, as [`Remote::changes_after`](raft_node_replica::Remote::changes_after) gives it. It goes on while the shard moves.
+    /// A stream of the shard's changes after `cursor`, as [`Remote::changes_from`](raft_node_replica::Remote::changes_from) gives it. It goes on while the shard moves.
     ///
     /// All nodes must have called [`keep_changes`](crate::ShardsBuilder::keep_changes).
+    pub fn changes_from(&self, cursor: Cursor) -> RemoteChanges<A::Command, A::Reply> {
+        RemoteChanges::from_cursor(self.remote(), cursor)
+    }
+
+    /// Like [`changes_from`](Self::changes_from), but begins after `index`, which names neither its cluster nor its shard.
     pub fn changes_after(&self, index: LogIndex) -> RemoteChanges<A::Command, A::Reply> {
         RemoteChanges::after(self.remote(), index)
     }

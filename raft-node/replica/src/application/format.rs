@@ -6,6 +6,7 @@
 //!           CHECKSUM | id of the request, u32 LE
 //!           TICK
 //! snapshot  VERSION_HEAD | version, u32 LE (both only from version 1 on) | the sessions, as `Once` has them | state
+//!           The table of sessions has the appendix postcard: `Descent`. Releases up to 0.4.0 skip it, and write none.
 //! state     STATE | value, unless the application has a format of its own
 //! ```
 //!
@@ -15,10 +16,12 @@
 use std::io::{self, Read, Write};
 
 use bytes::Bytes;
+use raft_core::LogIndex;
 pub(crate) use raft_node_remote::format::{
     COMMAND, decode, decode_from, decode_outcome, encode, encode_rejection, encode_reply, rejection,
 };
-use serde::Serialize;
+use raft_node_remote::lineage::{History, Lineage};
+use serde::{Deserialize, Serialize};
 
 use super::disk::{BackgroundChecksum, SnapshotWriter};
 
@@ -80,6 +83,38 @@ pub(crate) fn read_version_head(data: &mut dyn Read) -> io::Result<(u32, impl Re
     Ok((u32::from_le_bytes(version), io::Cursor::new(head).chain(data)))
 }
 
+/// What a snapshot says of the changes in its state. Fields may be appended.
+#[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Descent {
+    /// The last entry of the state.
+    pub(crate) applied: LogIndex,
+    /// The history that the entry belongs to, if the node knew its name.
+    pub(crate) history: Option<History>,
+    pub(crate) lineage: Lineage,
+}
+
+impl Descent {
+    pub(crate) fn encode(&self) -> Vec<u8> {
+        // Numbers can always be encoded.
+        postcard::to_vec(self).unwrap_or_default()
+    }
+
+    /// The descent of a state that is restored at the index `applied`, from a snapshot with this `appendix`. Only a restore
+    /// from a backup or a recovery gives a state another index than it had, and so begins a new history.
+    pub(crate) fn after_restore(appendix: &[u8], applied: LogIndex) -> io::Result<Self> {
+        if appendix.is_empty() {
+            return Ok(Descent { applied, history: None, lineage: Lineage::unknown(applied) });
+        }
+        let stored: Descent = postcard::from_bytes(appendix).map_err(|error| {
+            io::Error::new(io::ErrorKind::InvalidData, format!("the lineage cannot be decoded: {error:?}"))
+        })?;
+        if stored.applied == applied {
+            return Ok(stored);
+        }
+        Ok(Descent { applied, history: None, lineage: stored.lineage.restored(stored.history, applied) })
+    }
+}
+
 /// A checksum of `value` for [`App::checksum`](crate::App::checksum), the same in every process and every version of this
 /// library. `None` if the value cannot be serialized.
 ///
@@ -136,6 +171,21 @@ mod tests {
         let of_bytes = snapshot_checksum(Box::new(|out| Ok(out.write_all(b"\x92\x01\x02")?)));
         assert_eq!(of_bytes().unwrap(), checksum(&[1, 2]));
         assert!(snapshot_checksum(Box::new(|_| Err("unreadable".into())))().is_err());
+    }
+
+    #[test]
+    fn the_descent_has_a_fixed_format_and_another_index_begins_a_new_history() {
+        let mut lineage = Lineage::default();
+        lineage.last = raft_core::LogId::new(raft_core::Term(2), LogIndex(8));
+        let history = Some(History { cluster: 3, shard: Some(raft_node_api::ShardId(7)), id: 4 });
+        let descent = Descent { applied: LogIndex(9), history, lineage };
+        let bytes = [9, 1, 3, 1, 7, 4, 2, 8, 0, 0, 0, 0];
+        assert_eq!(descent.encode(), bytes);
+        assert_eq!(Descent::after_restore(&bytes, LogIndex(9)).unwrap(), descent);
+        let restored = Descent::after_restore(&bytes, LogIndex(100)).unwrap();
+        assert_eq!(restored.encode(), [100, 0, 0, 100, 100, 1, 3, 1, 4, 2, 8, 0]);
+        assert_eq!(Descent::after_restore(&[], LogIndex(9)).unwrap().lineage, Lineage::unknown(LogIndex(9)));
+        assert!(Descent::after_restore(&bytes[..5], LogIndex(9)).is_err());
     }
 
     #[test]

@@ -1,10 +1,12 @@
 //! What the library keeps in the database of a [`DiskApp`](crate::DiskApp). It lies on disks, so a change needs a new tag.
 //!
 //! ```text
-//! key 0       TAG | CRC32C of the rest, u32 LE | postcard: `Header`
-//!             or TAG_WITH_TIME | CRC32C of the rest, u32 LE | postcard: `Header`, and the agreed time in nanoseconds
+//! key 0       TAG | CRC32C of the rest, u32 LE | postcard: `Header`, `Lineage`
+//!             or TAG_WITH_TIME | CRC32C of the rest, u32 LE | postcard: `Header`, the agreed time in nanoseconds, `Lineage`
 //! key 1 to n  id of a session, u64 LE | the session; or nothing if the key is free
 //! ```
+//!
+//! Releases up to 0.4.0 skip the lineage, and write none.
 //!
 //! Keys are used again and never deleted, so an application needs only one statement to store them. Keys above `n` are
 //! left over from before a restore. The header has a checksum of all sessions, which shows one that is missing or old.
@@ -14,6 +16,7 @@ use std::time::Duration;
 
 use raft_core::{LogId, LogIndex, Membership, SnapshotMeta, Term};
 use raft_node_api::sessions::{SessionLimits, Sessions};
+use raft_node_remote::lineage::Lineage;
 use serde::{Deserialize, Serialize};
 
 use super::disk::Record;
@@ -33,6 +36,7 @@ pub(crate) struct Progress {
     pub(crate) restored: Option<SnapshotMeta>,
     /// The agreed time, once that is on.
     pub(crate) time: Option<Duration>,
+    pub(crate) lineage: Lineage,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -110,8 +114,8 @@ impl Keys {
             sessions_checksum: self.sessions_checksum,
         };
         let (tag, header) = match progress.time {
-            None => (TAG, postcard::to_vec(&header)),
-            Some(time) => (TAG_WITH_TIME, postcard::to_vec(&(header, stamp::nanos(time)))),
+            None => (TAG, postcard::to_vec(&(header, &progress.lineage))),
+            Some(time) => (TAG_WITH_TIME, postcard::to_vec(&(header, stamp::nanos(time), &progress.lineage))),
         };
         // Numbers and bytes can always be encoded.
         let header = header.unwrap_or_default();
@@ -122,7 +126,7 @@ impl Keys {
 /// Reads all records of a database that has any.
 pub(crate) fn load(records: Vec<Record>) -> Result<(Progress, Sessions<Vec<u8>>, Keys), Unusable> {
     let records: BTreeMap<_, _> = records.into_iter().collect();
-    let (header, time) = read_header(records.get(&HEADER_KEY).ok_or(Unusable::Damaged)?)?;
+    let (header, time, lineage) = read_header(records.get(&HEADER_KEY).ok_or(Unusable::Damaged)?)?;
     let (mut sessions, mut keys) = (Sessions::new(SessionLimits::default()), Keys::default());
     for key in 1..=header.keys {
         let record = records.get(&key).ok_or(Unusable::Damaged)?;
@@ -146,12 +150,17 @@ pub(crate) fn load(records: Vec<Record>) -> Result<(Progress, Sessions<Vec<u8>>,
         }
         None => None,
     };
-    let progress =
-        Progress { applied: LogIndex(header.applied), required_version: header.required_version, restored, time };
+    let progress = Progress {
+        applied: LogIndex(header.applied),
+        required_version: header.required_version,
+        restored,
+        time,
+        lineage,
+    };
     Ok((progress, sessions, keys))
 }
 
-fn read_header(record: &[u8]) -> Result<(Header, Option<Duration>), Unusable> {
+fn read_header(record: &[u8]) -> Result<(Header, Option<Duration>, Lineage), Unusable> {
     let (tag, rest) = record.split_first_chunk::<4>().ok_or(Unusable::Damaged)?;
     if tag[..3] == TAG[..3] && tag[3] > TAG_WITH_TIME[3] {
         return Err(Unusable::NewerFormat);
@@ -160,12 +169,20 @@ fn read_header(record: &[u8]) -> Result<(Header, Option<Duration>), Unusable> {
     if u32::from_le_bytes(*crc) != crc32c::crc32c(header) {
         return Err(Unusable::Damaged);
     }
-    let decoded = match *tag {
-        TAG => postcard::from_bytes(header).map(|header| (header, None)),
-        TAG_WITH_TIME => postcard::from_bytes(header).map(|(header, time)| (header, Some(Duration::from_nanos(time)))),
+    let (header, rest): (Header, _) = postcard::take_from_bytes(header).map_err(|_| Unusable::Damaged)?;
+    let (time, rest) = match *tag {
+        TAG => (None, rest),
+        TAG_WITH_TIME => {
+            let (nanos, rest) = postcard::take_from_bytes(rest).map_err(|_| Unusable::Damaged)?;
+            (Some(Duration::from_nanos(nanos)), rest)
+        }
         _ => return Err(Unusable::Damaged),
     };
-    decoded.map_err(|_| Unusable::Damaged)
+    let lineage = match rest {
+        [] => Lineage::unknown(LogIndex(header.applied)),
+        _ => postcard::from_bytes(rest).map_err(|_| Unusable::Damaged)?,
+    };
+    Ok((header, time, lineage))
 }
 
 #[cfg(test)]
@@ -182,15 +199,21 @@ mod tests {
     fn progress() -> Progress {
         let restored =
             SnapshotMeta { last: LogId::new(Term(2), LogIndex(5)), membership: Membership::of_voters([NodeId(1)]) };
-        Progress { applied: LogIndex(9), required_version: 3, restored: Some(restored), time: None }
+        let mut lineage = Lineage::default();
+        lineage.last = LogId::new(Term(2), LogIndex(8));
+        Progress { applied: LogIndex(9), required_version: 3, restored: Some(restored), time: None, lineage }
     }
 
     #[test]
     fn the_stored_bytes_stay_as_they_are() {
         let progress = Progress { restored: None, ..progress() };
         let records = Keys::default().records(&progress, vec![(7, Some(session(8)))]);
-        let header = b"\xf5ar1\xa2\x10\xc9\xab\x09\x03\x00\x01\xdf\xf7\xca\xe1\x0f";
+        let header = b"\xf5ar1\xf4\x9a\x88\xee\x09\x03\x00\x01\xdf\xf7\xca\xe1\x0f\x02\x08\x00\x00\x00\x00";
         assert_eq!(records, [(0, header.to_vec()), (1, b"\x07\0\0\0\0\0\0\0\x08\x01\0".to_vec())]);
+
+        let of_0_4_0 = b"\xf5ar1\xa2\x10\xc9\xab\x09\x03\x00\x01\xdf\xf7\xca\xe1\x0f";
+        let (loaded, ..) = load(vec![(0, of_0_4_0.to_vec()), records[1].clone()]).unwrap();
+        assert_eq!(loaded, Progress { lineage: Lineage::unknown(LogIndex(9)), ..progress });
     }
 
     #[test]
@@ -198,7 +221,7 @@ mod tests {
         let progress = Progress { restored: None, time: Some(Duration::from_nanos(5)), ..progress() };
         let records = Keys::default().records(&progress, Vec::new());
         let header = &records[0].1;
-        assert_eq!((&header[..4], &header[8..]), (&b"\xf5ar2"[..], &b"\x09\x03\x00\x00\x00\x05"[..]));
+        assert_eq!((&header[..4], &header[8..]), (&b"\xf5ar2"[..], &b"\x09\x03\x00\x00\x00\x05\x02\x08\0\0\0\0"[..]));
         assert_eq!(load(records).unwrap().0, progress);
     }
 

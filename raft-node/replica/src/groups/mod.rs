@@ -10,16 +10,17 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::num::NonZero;
 use std::path::PathBuf;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 use std::{fmt, io};
 
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use raft_core::{GroupId, NodeId, Term};
-use raft_node_api::StateMachine;
 use raft_node_api::facts::Facts;
 use raft_node_api::protocol::{Request, Response};
+use raft_node_api::{ShardId, StateMachine};
 use raft_node_client::Candidates;
+use raft_node_remote::lineage::History;
 use raft_node_runtime::cluster::route::{Repeat, Router};
 use raft_node_runtime::cluster::status::shards::Report;
 use raft_node_runtime::cluster::trouble::FailureKind;
@@ -60,6 +61,8 @@ pub fn failure_kind<A: Replicated>(replica: &Replica<A>, failure: &Fatal) -> Fai
     }
 }
 
+type HistoryIds = Arc<dyn Fn(GroupId) -> Option<u64> + Send + Sync>;
+
 /// The groups of a node, beside its home group. Clones share them.
 pub struct Groups<A>(Arc<Inner<A>>);
 
@@ -73,6 +76,7 @@ struct Inner<A> {
     /// The groups whose folders are being worked on.
     busy: Mutex<BTreeSet<GroupId>>,
     candidates: Candidates,
+    history_ids: OnceLock<HistoryIds>,
     remotes: Mutex<BTreeMap<GroupId, Arc<RemoteGroup>>>,
 }
 
@@ -128,6 +132,7 @@ impl<A: Replicated> Groups<A> {
             opening,
             busy: Mutex::default(),
             candidates: candidates(replica.raft().clone()),
+            history_ids: OnceLock::new(),
             remotes: Mutex::default(),
         };
         Ok((Groups(Arc::new(inner)), replica))
@@ -148,7 +153,7 @@ impl<A: Replicated> Groups<A> {
     }
 
     fn home_group<H: App>(settings: &ReplicaSettings<A>, home: H, shard_count_of: ShardCountOf<H>) -> HomeGroup<H> {
-        let shards = Home::new(A::VERSION);
+        let shards = Home::new(A::VERSION, settings.kept_change_bytes > 0);
         let opener = Opener::in_memory(|| home).beside_copies_of::<A>(shards.required_version.clone(), shard_count_of);
         HomeGroup { settings: settings.of_home(), opener, shards: Some(shards) }
     }
@@ -206,6 +211,24 @@ impl<A: Replicated> Groups<A> {
     ) {
         if let Some(home) = &self.0.home.shared.home {
             home.peer_queries.get_or_init(|| Box::new(answer));
+        }
+    }
+
+    /// Sets what tells the [id of a group's history](History::id), once that is known. Only the first call has an effect, and only
+    /// on the groups that are opened after it.
+    pub fn name_histories_with(&self, id_of: impl Fn(GroupId) -> Option<u64> + Send + Sync + 'static) {
+        self.0.history_ids.get_or_init(|| Arc::new(id_of));
+    }
+
+    /// Waits, without a timeout, until a `copy` has fetched the changes that the other copies keep, or has stopped.
+    pub async fn backfilled(copy: &Replica<A>) {
+        let _ = copy.backfilled().await;
+    }
+
+    /// Lets a node that keeps changes be ready: the copies that it has started with are [backfilled](Self::backfilled).
+    pub fn note_backfilled(&self) {
+        if let Some(home) = &self.0.home.shared.home {
+            home.awaits_changes.store(false, Ordering::Relaxed);
         }
     }
 
@@ -287,7 +310,7 @@ impl<A: Replicated> Groups<A> {
     /// The group is open, or its application cannot be opened.
     pub async fn machine(&self, group: GroupId, opener: Opener<A>) -> Result<impl StateMachine + use<A>, GroupError> {
         let claim = self.claim(group).await?;
-        let shared = self.shared();
+        let shared = self.shared(group);
         claim.open(Machine::new(State::default(), shared), opener).await
     }
 
@@ -355,13 +378,25 @@ impl<A: Replicated> Groups<A> {
         Ok(claim)
     }
 
-    fn shared(&self) -> Arc<Shared> {
+    fn shared(&self, group: GroupId) -> Arc<Shared> {
         let mut shared = self.0.settings.shared();
         shared.required_on_node = self.0.home.shared.home.as_ref().map(|home| home.required_version.clone());
         let of_home = &self.0.home.shared.clock;
         shared.clock.set_offset(of_home.offset());
         if let Some(jumps) = of_home.jumps.get() {
             shared.clock.jumps.get_or_init(|| jumps.clone());
+        }
+        if let (Some(id_of), Some((shard, _))) = (self.0.history_ids.get().cloned(), ShardId::of(group)) {
+            let home = self.0.home.shared.clone();
+            // The map forgets a generation before its copy is closed.
+            let known = OnceLock::new();
+            shared.feed.name_with(move || {
+                known.get().copied().or_else(|| {
+                    // A recovery of the home group changes the cluster's UUID, and neither its origin nor any shard.
+                    let history = History { cluster: home.feed.origin()?, shard: Some(shard), id: id_of(group)? };
+                    Some(*known.get_or_init(|| history))
+                })
+            });
         }
         Arc::new(shared)
     }
@@ -370,7 +405,7 @@ impl<A: Replicated> Groups<A> {
         let Inner { node, settings, .. } = &*self.0;
         let claim = self.claim(group).await?;
         let state = State::default();
-        let shared = self.shared();
+        let shared = self.shared(group);
         let opening = async {
             let machine = claim.open(Machine::new(state.clone(), shared.clone()), opener).await?;
             node.create_group(group, machine, options).await

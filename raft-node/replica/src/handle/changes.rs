@@ -1,24 +1,18 @@
 //! The stream of what a node has applied.
 
-use std::collections::VecDeque;
 use std::fmt;
 
 use raft_core::LogIndex;
 use raft_net::harmless;
-use raft_node_remote::change::{Change, Item, Page};
+use raft_node_remote::reader::Reader;
+use raft_node_remote::{Change, Cursor};
 use raft_node_runtime::cluster::route::Repeat;
-use tokio::sync::watch;
-use tokio::task::JoinHandle;
-use tokio::time::Instant;
 
 use super::Replica;
 use crate::application::disk::BackgroundReads;
 use crate::application::replicated::Replicated;
 use crate::error::ReplicaError;
-use crate::peers::peer_changes;
-use crate::state::feed::Next;
-use crate::state::readers::joined;
-use crate::state::view::View;
+use crate::state::feed::Feed;
 
 /// Reads what a node applies, in order. See [`Replica::changes`].
 ///
@@ -26,40 +20,36 @@ use crate::state::view::View;
 /// [`keep_changes`](crate::ReplicaBuilder::keep_changes) says.
 pub struct Changes<A> {
     replica: Replica<A>,
-    /// The reader has got all changes up to this index, or was told that it has missed them.
-    position: LogIndex,
-    /// Whether the position is known to be an index of this cluster's log.
-    is_position_checked: bool,
-    /// The changes after the position that another member has sent.
-    fetched: VecDeque<Item>,
-    /// Asks the other members for the changes after the position. It is a task, so that it outlasts a dropped future.
-    fetch: Option<JoinHandle<Option<Page>>>,
-    view: watch::Receiver<View>,
+    reader: Reader,
+    /// The node can judge the reader's position once it has applied this index, or all that is committed.
+    awaited: Option<LogIndex>,
 }
 
 impl<A: Replicated> Replica<A> {
     /// A stream of what this node applies from now on, whichever node it was submitted at.
     pub fn changes(&self) -> Changes<A> {
-        let shared = &self.member.shared;
-        Changes {
-            replica: self.clone(),
-            position: shared.feed.subscribe(),
-            is_position_checked: true,
-            fetched: VecDeque::new(),
-            fetch: None,
-            view: shared.events.watch(),
-        }
+        let feed = &self.member.shared.feed;
+        let index = feed.subscribe();
+        let reader = Reader::after(index, Some(feed.state_cursor(feed.history())));
+        Changes { replica: self.clone(), reader, awaited: Some(index) }
     }
 
-    /// Like [`changes`](Self::changes), but begins after `index`, which may come from another node, or from before a
-    /// restart. A node that lags waits until it has come that far.
-    ///
-    /// The stream begins with [`ReplicaError::Missed`] if what follows the index was not
-    /// [kept](crate::ReplicaBuilder::keep_changes), or if the cluster's log has no such index.
+    /// Like [`changes`](Self::changes), but begins after `cursor`, which may come from another node, or from before a restart or
+    /// a restore. A node that lags waits until it has come that far.
+    pub fn changes_from(&self, cursor: Cursor) -> Changes<A> {
+        let mut changes = self.changes();
+        changes.reader = Reader::strict(cursor);
+        let is_present = changes.feed().history().is_some_and(|history| changes.reader.is_in(history));
+        changes.awaited = Some(if is_present { changes.position() } else { LogIndex(u64::MAX) });
+        changes
+    }
+
+    /// Like [`changes_from`](Self::changes_from), but begins after `index`, as from
+    /// [`submit_with_index`](Self::submit_with_index). An index names neither its cluster nor its shard, so store cursors.
     pub fn changes_after(&self, index: LogIndex) -> Changes<A> {
         let mut changes = self.changes();
-        changes.position = index;
-        changes.is_position_checked = false;
+        changes.reader = Reader::after(index, None);
+        changes.awaited = Some(index);
         changes
     }
 }
@@ -69,85 +59,66 @@ impl<A: Replicated> Changes<A> {
     /// nothing.
     ///
     /// # Errors
-    /// [`ReplicaError::Missed`] if the next change is not kept any more, or never was. The next call goes on behind the
-    /// gap. [`ReplicaError::Stopped`] follows the last change.
+    /// [`ReplicaError::Missed`] if the stream has a gap, for [whichever cause](crate::GapCause). The next call goes on behind
+    /// the gap. [`ReplicaError::ForeignCursor`] if it has begun at a cursor from elsewhere, and
+    /// [`ReplicaError::Unavailable`] while the node cannot check that. [`ReplicaError::Stopped`] follows the last change.
     pub async fn next(&mut self) -> Result<Change<A::Command, A::Reply>, ReplicaError> {
         // A reader with a backlog would never wait, so its task could not be cancelled.
         tokio::task::coop::consume_budget().await;
-        self.check_position().await?;
-        let mut has_stopped = false;
+        self.catch_up().await;
         loop {
-            if let Some(item) = self.fetched.pop_front() {
-                self.position = item.index;
-                return item.decode();
+            if let Some(change) = self.reader.pop() {
+                return change;
             }
-            self.view.mark_unchanged();
-            match self.replica.member.shared.feed.after(self.position) {
-                Next::Item(item) => {
-                    self.position = item.index;
-                    return item.decode();
-                }
-                Next::Gap(end) => self.fill_gap(end).await?,
-                Next::Nothing if has_stopped => return Err(ReplicaError::Stopped),
-                Next::Nothing => tokio::select! {
-                    _ = self.view.changed() => {}
-                    _ = self.replica.raft().stopped() => has_stopped = true,
-                },
-            }
-        }
-    }
-
-    /// A position beyond all that is committed comes from another cluster, or from entries that were lost. If the reader
-    /// waited for that index, it would skip the changes up to there without being told.
-    async fn check_position(&mut self) -> Result<(), ReplicaError> {
-        while !self.is_position_checked {
-            let ready = tokio::select! {
+            let position = self.reader.position();
+            tokio::select! {
                 biased;
-                _ = self.replica.wait_applied(self.position) => None,
-                ready = self.replica.ready() => Some(ready),
+                () = self.replica.member.shared.news_after(position), if self.awaited.is_none() => {}
+                _ = self.replica.raft().stopped() => {
+                    (self.awaited.is_none() && self.feed().has_news(position)).ok_or(ReplicaError::Stopped)?;
+                }
+            }
+            if let Some(delivery) = self.feed().deliver(position, usize::MAX)? {
+                self.reader.accept(delivery)?;
+            }
+        }
+    }
+
+    /// Waits until nothing is [`awaited`](Self::awaited), or the node has stopped.
+    async fn catch_up(&mut self) {
+        while let Some(index) = self.awaited {
+            let outcome = tokio::select! {
+                biased;
+                applied = self.replica.wait_applied(index) => applied,
+                leader = self.replica.caught_up() => leader.map(drop),
             };
-            self.is_position_checked = !matches!(ready, Some(Err(ReplicaError::Unavailable(_))));
-            let state_index = self.replica.member.shared.feed.state_index();
-            if matches!(ready, Some(Ok(_))) && state_index < self.position {
-                self.position = state_index;
-                return Err(ReplicaError::missed(state_index));
+            match outcome {
+                Ok(()) => self.awaited = None,
+                Err(ReplicaError::Unavailable(_)) => {}
+                Err(_) => return,
             }
         }
-        Ok(())
     }
 
-    /// Gets the first changes of the gap up to `end` from another member, or else moves the stream behind the gap.
-    async fn fill_gap(&mut self, end: LogIndex) -> Result<(), ReplicaError> {
-        let mut page = None;
-        if self.replica.member.shared.feed.keeps_changes() {
-            let fetch = self.fetch.get_or_insert_with(|| tokio::spawn(fetch(self.replica.clone(), self.position, end)));
-            page = joined(fetch.await).flatten();
-            self.fetch = None;
-        }
-        match page {
-            Some(page) if page.items.is_empty() => self.position = page.through,
-            Some(page) => self.fetched = page.items.into(),
-            None => {
-                self.position = end;
-                return Err(ReplicaError::missed(end));
-            }
-        }
-        Ok(())
+    /// Leaves [`Change::reply`] empty. Then a reply that cannot be encoded and decoded is no gap.
+    #[must_use]
+    pub fn ignore_replies(mut self) -> Self {
+        self.reader.ignore_replies();
+        self
     }
 
-    /// Like [`Replica::read`], and moves the stream to the state that `query` has seen: [`next`](Self::next) returns the
-    /// first change after that state. Use this to begin a copy of the state, and after a gap.
+    /// Like [`Replica::read`], and moves the stream and its [cursor](Self::cursor) to the state that `query` has seen:
+    /// [`next`](Self::next) returns the first change after that state. Use this to begin a copy of the state, and after a gap.
     ///
     /// Commands wait while `query` runs. For a large state, use [`read_view`](Self::read_view).
     ///
     /// # Errors
     /// As for `Replica::read`.
     pub async fn read<T>(&mut self, query: impl FnOnce(&A::State) -> T) -> Result<T, ReplicaError> {
-        let feed = &self.replica.member.shared.feed;
-        // Entries that were being applied when the first reader came are not recorded.
-        self.replica.wait_applied(feed.complete_after()).await?;
-        let (answer, index) = self.replica.read(|state| (query(state), feed.state_index())).await?;
-        self.move_to(index);
+        let feed = self.feed();
+        self.replica.wait_applied(feed.unrecorded_through()).await?;
+        let (answer, place) = self.replica.read(|state| (query(state), place_of_state(feed))).await?;
+        self.move_to(place);
         Ok(answer)
     }
 
@@ -168,57 +139,60 @@ impl<A: Replicated> Changes<A> {
         A::State: BackgroundReads,
     {
         let replica = self.replica.clone();
-        replica.wait_applied(replica.member.shared.feed.complete_after()).await?;
-        replica.ready().await?;
+        replica.wait_applied(self.feed().unrecorded_through()).await?;
+        replica.caught_up().await?;
         let end = replica.member.router.begin(Repeat::Harmless).end;
         let readers = replica.member.shared.readers.clone();
         let read = readers.spawn(end, move |_| {
-            let (view, index) = replica.read_stale(|state| (state.view(), replica.member.shared.feed.state_index()))?;
+            let (view, place) =
+                replica.read_stale(|state| (state.view(), place_of_state(&replica.member.shared.feed)))?;
             let view = view.map_err(|error| {
                 ReplicaError::Refused(format!("the application gives no view: {}", harmless(&error.to_string())))
             })?;
-            Ok((query(view), index))
+            Ok((query(view), place))
         });
-        let (answer, index) = read.await?;
-        self.move_to(index);
+        let (answer, place) = read.await?;
+        self.move_to(place);
         Ok(answer)
+    }
+
+    /// The cursor after which the stream goes on, for [`Replica::changes_from`].
+    ///
+    /// A stream that has begun at an index, or before its node was [ready](Replica::ready), gets its cursor with its first
+    /// change, gap or read. To go on from an earlier cursor gives a gap with the cause [`Unknown`](crate::GapCause::Unknown).
+    pub fn cursor(&self) -> Cursor {
+        self.reader.cursor()
     }
 
     /// The index after which the stream goes on, for [`Replica::changes_after`].
     pub fn position(&self) -> LogIndex {
-        self.position
+        self.reader.position().index
     }
 
-    fn move_to(&mut self, state_index: LogIndex) {
-        self.position = state_index;
-        self.is_position_checked = true;
-        self.fetched.clear();
-        if let Some(fetch) = self.fetch.take() {
-            fetch.abort();
-        }
+    fn feed(&self) -> &Feed {
+        &self.replica.member.shared.feed
+    }
+
+    fn move_to(&mut self, (index, cursor): (LogIndex, Cursor)) {
+        self.reader.move_to(index, cursor);
+        // The state may have been read within a batch.
+        self.awaited = Some(index);
     }
 }
 
-async fn fetch<A: Replicated>(replica: Replica<A>, after: LogIndex, gap_end: LogIndex) -> Option<Page> {
-    // A node that has just started does not know the present members yet. Without a majority, a member may still answer.
-    if replica.ready().await == Err(ReplicaError::Stopped) {
-        return None;
-    }
-    let end = Instant::now() + peer_changes::TIMEOUT;
-    peer_changes::fetch(&replica.member.router, &replica.member.shared, after, gap_end, end).await
+/// To be called with the state locked.
+fn place_of_state(feed: &Feed) -> (LogIndex, Cursor) {
+    (feed.state_index(), feed.state_cursor(feed.history()))
 }
 
 impl<A> Drop for Changes<A> {
     fn drop(&mut self) {
-        if let Some(fetch) = &self.fetch {
-            fetch.abort();
-        }
         self.replica.member.shared.feed.unsubscribe();
     }
 }
 
 impl<A> fmt::Debug for Changes<A> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Changes").field("position", &self.position).finish_non_exhaustive()
+        f.debug_struct("Changes").field("position", &self.reader.position().index).finish_non_exhaustive()
     }
 }

@@ -208,9 +208,21 @@ impl<A: Replicated> Replica<A> {
     /// Waits until a majority confirms a leader, and this node has applied all that was committed before the call.
     /// Returns the leader. Other calls do not need this: they wait by themselves.
     ///
+    /// A node that [keeps changes](crate::ReplicaBuilder::keep_changes) also waits until it has fetched those of the other
+    /// members. So in a rolling restart, the next node can be stopped.
+    ///
     /// # Errors
     /// [`ReplicaError::Unavailable`] says what is missing; or [`ReplicaError::Stopped`].
     pub async fn ready(&self) -> Result<NodeId, ReplicaError> {
+        let mut attempts = self.member.router.begin(Repeat::Harmless);
+        let leader = self.catch_up(&mut attempts).await?;
+        let late = |_| ReplicaError::Unavailable("this node still fetches the changes that other members keep".into());
+        timeout_at(attempts.end, self.backfilled()).await.map_err(late)??;
+        Ok(leader)
+    }
+
+    /// The first half of [`ready`](Self::ready), which is all that a read needs.
+    pub(crate) async fn caught_up(&self) -> Result<NodeId, ReplicaError> {
         self.catch_up(&mut self.member.router.begin(Repeat::Harmless)).await
     }
 
@@ -220,6 +232,16 @@ impl<A: Replicated> Replica<A> {
             self.wait_until_applicable(1, false, attempts).await?;
         }
         Ok(leader)
+    }
+
+    /// Waits until no backfill is due.
+    pub(crate) async fn backfilled(&self) -> Result<(), ReplicaError> {
+        let mut backfill = self.member.shared.feed.backfill();
+        tokio::select! {
+            biased;
+            _ = backfill.wait_for(|state| !state.is_due()) => Ok(()),
+            _ = self.raft().stopped() => Err(ReplicaError::Stopped),
+        }
     }
 
     /// Waits, without a timeout, until this node has applied the entry at `index`.
@@ -276,11 +298,11 @@ impl<A: Replicated> Replica<A> {
         let to = to.as_ref().to_owned();
         let mut tries = 0;
         loop {
-            self.ready().await?;
+            self.caught_up().await?;
             tries += 1;
             match self.raft().back_up(&to).await {
                 Ok(backup) => return Ok(backup),
-                // The leader has just changed, or the node stops. `ready` waits for the next leader, or fails.
+                // The leader has just changed, or the node stops. `caught_up` waits for the next leader, or fails.
                 Err(BackupError::Unconfirmed(_)) if tries < TRIES => {}
                 Err(error @ BackupError::Unconfirmed(_)) => return Err(ReplicaError::Unavailable(error.to_string())),
                 Err(BackupError::Snapshot(SnapshotError::ShuttingDown)) => return Err(ReplicaError::Stopped),
@@ -401,7 +423,7 @@ impl<D: ConcurrentReads> Replica<OnDisk<D>> {
         &self,
         query: impl FnOnce(&D::Reader) -> T + Send + 'static,
     ) -> Result<T, ReplicaError> {
-        self.ready().await?;
+        self.caught_up().await?;
         self.query_stale(query).await
     }
 

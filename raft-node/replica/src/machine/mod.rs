@@ -11,16 +11,18 @@ use std::time::Duration;
 
 use bytes::BytesMut;
 use parking_lot::RwLockWriteGuard;
-use raft_core::{ConfigError, Entries, EntryKind, EntryRef, LogIndex, SnapshotMeta};
+use raft_core::{ConfigError, Entries, EntryKind, EntryRef, LogId, LogIndex, SnapshotMeta};
 use raft_net::harmless;
 use raft_node_api::sessions::{SessionLimits, Sessions, command_of};
 use raft_node_api::{Cut, Replies, RestoreError, StateMachine};
 use raft_node_remote::change::Item;
+use raft_node_remote::lineage::History;
+use raft_node_remote::poll::Logged;
 use raft_node_runtime::StartError;
 
 use super::error::caught;
 use crate::application::disk::{AppError, Rejected};
-use crate::application::format::{self, Entry};
+use crate::application::format::{self, Descent, Entry};
 use crate::application::marker::Marker;
 use crate::application::records::{self, Keys, Progress, Unusable};
 use crate::application::replicated::{Application, State};
@@ -42,7 +44,9 @@ pub(crate) struct Machine<A: Application> {
     shared: Arc<Shared>,
     marker: Option<Arc<Marker>>,
     /// The changes of the present batch, if the feed wants them.
-    recorded: Option<Vec<Item>>,
+    recorded: Option<Vec<Logged>>,
+    /// What the last snapshot has called the present history. A temporary copy has no other name for it.
+    restored_history: Option<History>,
     /// The first commands of the next batch, if the loop has decoded them to see whether they are quick.
     decoded: VecDeque<(LogIndex, A::Command)>,
     /// Each snapshot holds a clone until it is written.
@@ -56,7 +60,7 @@ pub(crate) struct Machine<A: Application> {
 
 /// An entry that is to be carried out, without its stamp and its session.
 struct Step<'a, A: Application> {
-    index: LogIndex,
+    id: LogId,
     payload: &'a [u8],
     /// The command in `payload`, if it was decoded already.
     decoded: Option<A::Command>,
@@ -145,6 +149,7 @@ impl<A: Application> Machine<A> {
             shared,
             marker: None,
             recorded: None,
+            restored_history: None,
             decoded: VecDeque::new(),
             snapshots: Arc::default(),
             failed: None,
@@ -170,7 +175,7 @@ impl<A: Application> Machine<A> {
         self.marker = marker;
         self.inspect(Some(&app))?;
         *self.state.write() = Some(app);
-        self.shared.feed.skip_to(self.progress.applied);
+        self.shared.feed.skip_to(self.progress.applied, &self.progress.lineage);
         self.publish_time()?;
         self.publish(0);
         Ok(())
@@ -225,9 +230,7 @@ impl<A: Application> Machine<A> {
         }
         // Otherwise the next transaction would take the lock again before a waiting reader has woken up.
         RwLockWriteGuard::unlock_fair(state);
-        if let Some(recorded) = self.recorded.take() {
-            self.shared.feed.extend(recorded);
-        }
+        self.shared.feed.end(self.recorded.take());
         self.publish_time()?;
         self.publish(0);
         Ok(())
@@ -255,7 +258,7 @@ impl<A: Application> Machine<A> {
                 let decoded = self.decoded.pop_front_if(|(index, _)| *index == entry.index).map(|(_, command)| command);
                 let Machine { sessions, progress, shared, recorded, .. } = self;
                 sessions.apply(&entry, replies, |payload| {
-                    let step = Step { index: entry.index, payload, decoded };
+                    let step = Step { id: LogId::new(entry.term, entry.index), payload, decoded };
                     match recorded {
                         Some(recorded) => carry_out_and_record(app, step, progress, shared, recorded),
                         None => carry_out(app, step, progress, shared),
@@ -266,7 +269,7 @@ impl<A: Application> Machine<A> {
                 }
             }
             self.progress.applied = entry.index;
-            self.shared.feed.set_state_index(entry.index);
+            self.shared.feed.set_state(entry.index, self.progress.lineage.last);
             // Readers of a database must not see what is not committed, and the loop must not wait for a reader.
             if !A::IS_ON_DISK && thread != Thread::Loop {
                 RwLockWriteGuard::bump(state);
@@ -373,9 +376,10 @@ fn carry_out_and_record<A: Application>(
     step: Step<'_, A>,
     progress: &mut Progress,
     shared: &Shared,
-    recorded: &mut Vec<Item>,
+    recorded: &mut Vec<Logged>,
 ) -> Result<Vec<u8>, Failure> {
-    let Step { index, payload, .. } = step;
+    let Step { id, payload, .. } = step;
+    let index = id.index;
     let command = match Entry::of(payload) {
         Entry::Command => payload.to_vec(),
         Entry::Tick => Vec::new(),
@@ -383,11 +387,14 @@ fn carry_out_and_record<A: Application>(
     };
     let events = deadline_events(app, index, progress.time)?;
     let reply = carry_out(app, step, progress, shared)?;
-    if format::rejection(&reply).is_none() {
-        recorded.push(Item { index, time: progress.time, command, reply: reply.clone(), events });
-    } else if progress.time.is_some() {
-        // Only the time has advanced, as at a tick.
-        recorded.push(Item { index, time: progress.time, command: Vec::new(), reply: Vec::new(), events });
+    if progress.lineage.last == id {
+        let mut item = Item { index, time: progress.time, events, ..Item::default() };
+        // After a rejection only the time has advanced, as at a tick.
+        if format::rejection(&reply).is_none() {
+            item.command = command;
+            item.reply.clone_from(&reply);
+        }
+        recorded.push(Logged { term: id.term, item });
     }
     Ok(reply)
 }
@@ -399,7 +406,8 @@ fn carry_out<A: Application>(
     progress: &mut Progress,
     shared: &Shared,
 ) -> Result<Vec<u8>, Failure> {
-    let Step { index, payload, decoded } = step;
+    let Step { id, payload, decoded } = step;
+    let index = id.index;
     match Entry::of(payload) {
         Entry::Command => {
             let command = match decoded {
@@ -409,6 +417,10 @@ fn carry_out<A: Application>(
             shared.quick_commands.note::<A>(&command);
             advance_time(app, index, progress.time)?;
             let outcome = caught(|| app.apply(index, command)).map_err(|text| Failure::Panic(index, text))?;
+            // A rejected command is no change, but the time that comes with it is.
+            if outcome.is_ok() || progress.time.is_some() {
+                progress.lineage.last = id;
+            }
             match outcome {
                 Ok(reply) => Ok(format::encode_reply(index, &reply)),
                 Err(error) if error.is::<Rejected>() => Ok(format::encode_rejection(index, &error.to_string())),
@@ -427,7 +439,10 @@ fn carry_out<A: Application>(
             let value = shared.checksums.request(app, id, index, &shared.work);
             Ok(value.map_or_default(|value| value.to_le_bytes().to_vec()))
         }
-        Entry::Tick => advance_time(app, index, progress.time).map(|()| Vec::new()),
+        Entry::Tick => {
+            progress.lineage.last = id;
+            advance_time(app, index, progress.time).map(|()| Vec::new())
+        }
         // The claim of a session, or bytes from the `Raft` handle. No version of the program takes them for a command.
         Entry::Other => Ok(b"ignored: this is no command of a `Replica`".to_vec()),
     }
@@ -493,7 +508,10 @@ impl<A: Application> StateMachine for Machine<A> {
 
     fn cut(&mut self) -> Result<Option<Box<dyn Cut>>, Failure> {
         let _in_call = self.shared.work.begin_call();
-        let head = [format::version_head(self.progress.required_version), self.sessions.encode_table(&[])].concat();
+        let history = self.shared.feed.history().or(self.restored_history);
+        let descent = Descent { applied: self.progress.applied, history, lineage: self.progress.lineage.clone() };
+        let sessions = self.sessions.encode_table(&descent.encode());
+        let head = [format::version_head(self.progress.required_version), sessions].concat();
         let state = self.state.read().as_ref().ok_or(Failure::Gone)?.snapshot();
         let head = [stamp::snapshot_head(self.progress.time), head].concat();
         Ok(Some(Box::new(Snapshot { head, state, _in_progress: self.snapshots.clone() })))
@@ -506,12 +524,13 @@ impl<A: Application> StateMachine for Machine<A> {
         check_time::<A>(time.is_some()).map_err(RestoreError::Machine)?;
         let (required_version, mut data) = format::read_version_head(&mut data)?;
         check_version::<A>(required_version).map_err(RestoreError::Machine)?;
-        let (mut sessions, _, mut data) = Sessions::read_table(SessionLimits::default(), &mut data)?;
-        let progress = Progress { applied: meta.last.index, required_version, restored: Some(meta.clone()), time };
+        let (mut sessions, appendix, mut data) = Sessions::read_table(SessionLimits::default(), &mut data)?;
+        let Descent { applied, history, lineage } = Descent::after_restore(&appendix, meta.last.index)?;
+        let progress = Progress { applied, required_version, restored: Some(meta.clone()), time, lineage };
         let mut keys = Keys::default();
         let records = if A::IS_ON_DISK { keys.records(&progress, sessions.take_changed()) } else { Vec::new() };
         // A reader that saw the new state with the old index would get changes that the state contains already.
-        let replaced = || shared.feed.skip_to(meta.last.index);
+        let replaced = || shared.feed.skip_to(applied, &progress.lineage);
         A::restore(&self.state, &mut data, &records, replaced).map_err(|error| {
             match error.downcast::<io::Error>() {
                 Ok(error) => RestoreError::Data(*error),
@@ -519,6 +538,7 @@ impl<A: Application> StateMachine for Machine<A> {
             }
         })?;
         (self.sessions, self.keys, self.durable, self.progress) = (sessions, keys, progress.applied, progress);
+        self.restored_history = history;
         self.shared.readers.renew();
         self.inspect(self.state.clone().read().as_ref()).map_err(RestoreError::Machine)?;
         self.publish_time().map_err(RestoreError::Machine)?;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use raft_core::{GroupId, NodeId, Status};
+use raft_core::{GroupId, LogIndex, NodeId, Status};
 use raft_net::founding::Stated;
 use raft_net::harmless;
 use raft_node_api::facts::Facts;
@@ -99,13 +99,20 @@ pub(crate) async fn add(
     let Some(promotion) = promotion else { return Ok(()) };
     let mut best = CatchUp::NONE;
     loop {
-        match change(router, &promotion).await {
+        let promoted = async {
+            if Facts::of(&found).changes_through.is_some() {
+                newcomer.has_kept_changes(own.commit_index).await?;
+            }
+            change(router, &promotion).await
+        };
+        match promoted.await {
             Err(ReplicaError::Unavailable(why)) => {
                 let status = newcomer.status().await;
-                let is_restoring = status.as_ref().is_ok_and(|status| Facts::of(status).is_restoring);
+                let facts = status.as_ref().map_or_default(Facts::of);
+                let is_at_work = facts.is_restoring || facts.changes_through == Some(LogIndex::ZERO);
                 let commit = router.raft.status().await.map_err(|_| ReplicaError::Stopped)?.commit_index;
                 let now = status.map_or(best, |status| CatchUp::of(&status, own.commit_index.0, commit.0));
-                if !best.improve(now) && !is_restoring {
+                if !best.improve(now) && !is_at_work {
                     return Err(ReplicaError::Unavailable(format!("node {id} was added, but has no vote yet: {why}")));
                 }
             }
@@ -300,6 +307,23 @@ impl<'a> Newcomer<'a> {
                 Ok(status) => return Ok(status),
                 Err(failure) => attempts.after(failure).await?,
             }
+        }
+    }
+
+    /// Waits until a node that keeps changes has those up to `index`. The member that it replaces may be the last with them.
+    async fn has_kept_changes(&self, index: LogIndex) -> Result<(), ReplicaError> {
+        let mut attempts = self.router.begin(Repeat::Harmless);
+        loop {
+            let failure = match self.fetch(attempts.end).await {
+                Ok(status) if Facts::of(&status).changes_through.is_none_or(|through| through >= index) => {
+                    return Ok(());
+                }
+                Ok(_) => {
+                    Failure::RefusedForNow(format!("node {} has yet to catch up, and fetch the kept changes", self.id))
+                }
+                Err(failure) => failure,
+            };
+            attempts.after(failure).await?;
         }
     }
 }

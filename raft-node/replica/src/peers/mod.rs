@@ -1,7 +1,7 @@
-//! What a replica asks of the other members: commands, membership changes, versions, checksums and the time.
+//! What a replica asks of the other members: commands, membership changes, versions, checksums, kept changes and the time.
 
+pub(crate) mod backfill;
 pub(crate) mod members;
-pub(crate) mod peer_changes;
 pub(crate) mod remote_group;
 pub(crate) mod route;
 pub(crate) mod status;

@@ -5,11 +5,11 @@ use std::marker::PhantomData;
 use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
-use raft_core::{GroupId, LogIndex};
+use raft_core::GroupId;
 use raft_net::{ClientConnection, harmless};
 use raft_node_api::ShardId;
 use raft_node_api::protocol::DEFAULT_ADMINISTRATOR;
-use raft_node_remote::wire;
+use raft_node_remote::wire::{self, ReadAt};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::task::JoinHandle;
@@ -17,6 +17,7 @@ use tokio::task::JoinHandle;
 use crate::application::disk::AppError;
 use crate::application::replicated::{Application, State};
 use crate::error::{ReplicaError, caught};
+use crate::state::feed::Feed;
 use crate::state::reads;
 use crate::state::shared::Shared;
 
@@ -395,27 +396,29 @@ where
         shared: &'a Shared,
     ) -> BoxFuture<'a, Result<Queried, ReplicaError>> {
         Box::pin(async move {
-            let query: QueryOf<A> =
-                match guarded("the decoder of queries", || Ok(wire::decode_untrusted(wire::QUERY, body)))? {
-                    Ok(query) => query,
-                    // A node with a newer program may know the query.
-                    Err(why) => return Ok(Queried::Declined(format!("the query cannot be decoded: {why}"))),
-                };
+            let tag = if body.starts_with(&wire::QUERY_CURSOR) { wire::QUERY_CURSOR } else { wire::QUERY };
+            let query: QueryOf<A> = match guarded("the decoder of queries", || Ok(wire::decode_untrusted(tag, body)))? {
+                Ok(query) => query,
+                // A node with a newer program may know the query.
+                Err(why) => return Ok(Queried::Declined(format!("the query cannot be decoded: {why}"))),
+            };
             if let Some(caller) = caller {
                 self.check(caller, Call::Query(&query))?;
             }
             shared.first_migration().await;
+            let feed = &shared.feed;
+            let history = (tag == wire::QUERY_CURSOR).then(|| feed.history().ok_or_else(Feed::unnamed)).transpose()?;
             let run = |state: &A::State| {
-                let index = shared.feed.state_index();
+                let at = ReadAt { index: feed.state_index(), cursor: history.map(|_| feed.state_cursor(history)) };
                 let later = match state.try_query(query).map_err(query_failed)? {
-                    Answering::Now(answer) => return Ok(Ran::AtOnce(index, answer)),
+                    Answering::Now(answer) => return Ok(Ran::AtOnce(at, answer)),
                     Answering::Later(later) => later,
                 };
-                let work = move || guarded("the query", || encode_answer(index, later().map_err(query_failed)?));
+                let work = move || guarded("the query", || encode_answer(at, later().map_err(query_failed)?));
                 Ok(Ran::Later(shared.readers.start(work).map_or(Queried::NoRoom, Queried::InBackground)))
             };
             match reads::read(state, &shared.work, |state| guarded("the query", || run(state))).await?? {
-                Ran::AtOnce(index, answer) => encode_answer(index, answer).map(Queried::Answered),
+                Ran::AtOnce(at, answer) => encode_answer(at, answer).map(Queried::Answered),
                 Ran::Later(queried) => Ok(queried),
             }
         })
@@ -424,13 +427,13 @@ where
 
 /// Takes an answer out of the state's lock, so that commands do not wait for its encoding.
 enum Ran<Answer> {
-    AtOnce(LogIndex, Answer),
+    AtOnce(ReadAt, Answer),
     Later(Queried),
 }
 
-fn encode_answer(index: LogIndex, answer: impl Serialize) -> Result<Vec<u8>, ReplicaError> {
+fn encode_answer(at: ReadAt, answer: impl Serialize) -> Result<Vec<u8>, ReplicaError> {
     guarded("the encoder of answers", move || {
-        wire::encode_answer(index, &answer)
+        wire::encode_answer(at, &answer)
             .map_err(|why| ReplicaError::Refused(format!("the answer cannot be encoded: {why}")))
     })
 }

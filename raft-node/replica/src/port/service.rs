@@ -12,18 +12,25 @@ use raft_node_runtime::server::{Batch, GroupService, ServiceStatus, Ticket, carr
 use super::admission;
 use super::clients::Clients;
 use crate::application::replicated::Application;
-use crate::peers::{peer_changes, timekeeper, verify, versions};
+use crate::peers::backfill::{self, Fetches};
+use crate::peers::{timekeeper, verify, versions};
 use crate::state::shared::Shared;
 
 pub(crate) struct ReplicaService<A> {
     router: Arc<Router>,
     shared: Arc<Shared>,
     clients: Arc<Clients<A>>,
+    fetches: Arc<Fetches>,
 }
 
 impl<A> ReplicaService<A> {
-    pub(crate) fn new(router: Arc<Router>, shared: Arc<Shared>, clients: Arc<Clients<A>>) -> Arc<Self> {
-        Arc::new(ReplicaService { router, shared, clients })
+    pub(crate) fn new(
+        router: Arc<Router>,
+        shared: Arc<Shared>,
+        clients: Arc<Clients<A>>,
+        fetches: Arc<Fetches>,
+    ) -> Arc<Self> {
+        Arc::new(ReplicaService { router, shared, clients, fetches })
     }
 }
 
@@ -44,7 +51,7 @@ impl<A: Application> GroupService for ReplicaService<A> {
     }
 
     fn status(&self, _: &str, _: &Request) -> Result<ServiceStatus, Response> {
-        Ok(ServiceStatus::new(self.shared.metrics(), None))
+        Ok(ServiceStatus::new(self.shared.metrics(), self.shared.not_ready()))
     }
 
     fn resolve(&self, _: &str, request: &Request) -> Result<GroupId, Response> {
@@ -63,7 +70,7 @@ impl<A: Application> ReplicaService<A> {
             return Some((ticket, request));
         }
         let later = match &request {
-            Request::Read { query, .. } if let Some(response) = peer_changes::answer(&self.shared, query) => {
+            Request::Read { query, .. } if let Some(response) = backfill::answer(&self.shared.feed, query) => {
                 ticket.respond(&response);
                 return None;
             }
@@ -77,7 +84,7 @@ impl<A: Application> ReplicaService<A> {
     }
 
     async fn work(self: Arc<Self>) {
-        let ReplicaService { router, shared, .. } = &*self;
+        let ReplicaService { router, shared, fetches, .. } = &*self;
         let keep_time = async {
             if A::USES_TIME {
                 timekeeper::run(router.clone(), shared.clone()).await;
@@ -101,6 +108,8 @@ impl<A: Application> ReplicaService<A> {
             shared.events.clone().follow(router.raft.clone()),
             keep_time,
             migrate,
+            // Boxed, so that a replica that keeps no changes frees it at once.
+            Box::pin(backfill::run(router, &shared.feed, fetches)),
         );
     }
 }

@@ -87,7 +87,7 @@ impl<A: SqlApp> Replica<OnDisk<Sqlite<A>>> {
         &self,
         query: impl FnOnce(&Connection) -> rusqlite::Result<T> + Send + 'static,
     ) -> Result<T, ReplicaError> {
-        self.ready().await?;
+        self.caught_up().await?;
         self.query_stale(query).await
     }
 

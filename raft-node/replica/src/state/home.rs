@@ -1,6 +1,6 @@
 //! What the home group of a node knows of the shards beside it.
 
-use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 
 use futures_util::future::BoxFuture;
@@ -19,6 +19,8 @@ pub(crate) struct Home {
     /// Of the shards' application.
     pub(crate) version: u32,
     pub(crate) required_version: RequiredVersion,
+    /// Whether the node keeps changes, and a copy that it has started with has yet to fetch them.
+    pub(crate) awaits_changes: AtomicBool,
     /// These four are set once the node follows its map. The home group answers at the port before that.
     pub(crate) resolver: OnceLock<Resolver>,
     pub(crate) reporter: OnceLock<Reporter>,
@@ -31,10 +33,11 @@ pub(crate) struct Home {
 pub(crate) struct RequiredVersion(Arc<AtomicU32>);
 
 impl Home {
-    pub(crate) fn new(version: u32) -> Self {
+    pub(crate) fn new(version: u32, keeps_changes: bool) -> Self {
         Home {
             version,
             required_version: RequiredVersion::default(),
+            awaits_changes: keeps_changes.into(),
             resolver: OnceLock::new(),
             reporter: OnceLock::new(),
             peer_queries: OnceLock::new(),

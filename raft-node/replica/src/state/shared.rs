@@ -5,9 +5,10 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use raft_node_api::facts::names::{
-    APP_REQUIRED_VERSION, APP_REQUIRES_TIME, APP_RESTORING, APP_USES_TIME, APP_VERSION, MAP_VERSION, OWN_ADDRESS,
-    REQUIRED_MAP_VERSION, RESTORED_TERM, SHARD_COUNT, STORED_SHARD_COUNT,
+    APP_CHANGES_THROUGH, APP_REQUIRED_VERSION, APP_REQUIRES_TIME, APP_RESTORING, APP_USES_TIME, APP_VERSION,
+    MAP_VERSION, OWN_ADDRESS, REQUIRED_MAP_VERSION, RESTORED_TERM, SHARD_COUNT, STORED_SHARD_COUNT,
 };
+use raft_node_remote::poll::Position;
 
 use super::checksums::Checksums;
 use super::clock::Clock;
@@ -81,6 +82,26 @@ impl Shared {
         }
     }
 
+    /// Waits until a change or a gap follows a reader's `position`.
+    pub(crate) async fn news_after(&self, position: Position) {
+        let mut view = self.events.watch();
+        let mut backfill = self.feed.backfill();
+        while !self.feed.has_news(position) {
+            // Neither channel closes.
+            tokio::select! {
+                _ = view.changed() => {}
+                _ = backfill.changed() => {}
+            }
+        }
+    }
+
+    /// Why the node is not ready, beside what its Raft knows.
+    pub(crate) fn not_ready(&self) -> Option<String> {
+        let awaits_changes = self.home.as_ref().is_some_and(|home| home.awaits_changes.load(Ordering::Relaxed));
+        (awaits_changes || self.feed.backfill().borrow().is_due())
+            .then(|| "it has yet to fetch the changes that other members keep".to_owned())
+    }
+
     /// For the node's status.
     pub(crate) fn metrics(&self) -> BTreeMap<String, u64> {
         self.counters().into_iter().map(|(name, value)| (name.to_owned(), value)).collect()
@@ -103,6 +124,7 @@ impl Shared {
         if self.clock.is_used || self.clock.jumps.get().is_some() {
             counters.extend(self.clock.counters());
         }
+        counters.extend(self.feed.complete_through().map(|index| (APP_CHANGES_THROUGH, index.0)));
         counters.extend(self.checksums.counters());
         counters.extend(self.own_address.as_ref().map(|address| (OWN_ADDRESS, address_crc(address).into())));
         let restored_term = self.restored_term.load(Ordering::Relaxed);

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use raft_core::{EntryKind, LogId, LogIndex, Membership, Segment, SnapshotMeta, Term};
 use raft_node_api::{Replies, StateMachine};
+use raft_node_remote::reader::Reader;
 use raft_node_runtime::StartError;
 
 use super::{Alarms, Command, HOUR};
@@ -15,7 +16,6 @@ use crate::application::app::App;
 use crate::application::disk::{AppError, DiskApp, OnDisk, Record, SnapshotWriter};
 use crate::application::{format, stamp};
 use crate::machine::{Failure, Machine};
-use crate::state::feed::Next;
 use crate::state::shared::Shared;
 use crate::testing::check_disk_app;
 
@@ -161,10 +161,12 @@ fn a_command_carries_the_events_of_its_time_and_recording_them_changes_no_snapsh
         apply_at(&mut machine, 2 * HOUR).unwrap();
         let mut snapshot = Vec::new();
         machine.cut().unwrap().unwrap().write_to(&mut snapshot).unwrap();
-        (snapshot, shared.feed.after(LogIndex::ZERO))
+        (snapshot, shared)
     };
-    let (snapshot, Next::Item(item)) = run(1000) else { panic!("the change is not kept") };
-    let change = item.decode::<Command, Duration>().unwrap();
+    let (snapshot, shared) = run(1000);
+    let mut reader = Reader::after(LogIndex::ZERO, None);
+    reader.accept(shared.feed.deliver(reader.position(), usize::MAX).unwrap().unwrap()).unwrap();
+    let change = reader.pop::<Command, Duration>().unwrap().unwrap();
     assert_eq!((change.events(), change.command), (Ok(vec![7]), Some(Command::Note(0))));
     assert_eq!(snapshot, run(0).0);
 }

@@ -85,6 +85,11 @@ impl<A: Replicated> Follower<A> {
         host.spawn(take_over_maps(host.clone()));
         host.spawn(confirm(host.clone()));
         host.spawn(store_shard_count(host.clone()));
+        let starting = host.clone();
+        host.spawn(async move {
+            starting.backfilled().await;
+            starting.groups.note_backfilled();
+        });
         host.spawn(nodes::register(host.clone()));
         let planning = host.clone();
         host.spawn(host.home.clone().while_leading(move |leadership| nodes::plan(planning.clone(), leadership)));

@@ -141,6 +141,13 @@ impl NodeEntry {
 }
 
 impl ShardEntry {
+    /// The id of this generation's history, for cursors. The identities of its founders' directories are random, and never change.
+    /// Applications store cursors, so neither may this function.
+    pub(crate) fn history_id(&self, shard: ShardId) -> u64 {
+        let founders: Vec<_> = self.founders.iter().map(|(node, disk)| format!("{}={disk}", node.0)).collect();
+        raft_net::pki::number_of(&format!("{shard} {} {}", self.generation, founders.join(" "))).max(1)
+    }
+
     /// The newest generation that may have acknowledged commands. At a node of 0.4.0, one that is filling may serve
     /// from two voters on.
     pub(crate) fn last_served(&self) -> u32 {

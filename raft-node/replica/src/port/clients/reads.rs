@@ -6,10 +6,11 @@ use std::time::Duration;
 use bytes::Bytes;
 use raft_node_api::protocol::Response;
 use raft_node_api::{Consistency, RequestError};
+use raft_node_remote::poll::Poll;
 use raft_node_runtime::server::Ticket;
 use tokio::time::{Instant, timeout, timeout_at};
 
-use super::{Clients, decline, refuse, watch};
+use super::{Clients, decline, refuse};
 use crate::application::replicated::Application;
 use crate::error::ReplicaError;
 use crate::port::rights::Queried;
@@ -25,9 +26,11 @@ impl<A: Application> Clients<A> {
         if reads.is_empty() {
             return;
         }
+        // A poll is meant to wait.
+        reads.iter().filter(|(_, body)| Poll::is_one(body)).for_each(|(ticket, _)| ticket.exempt_from_log());
         match timeout(WAIT_FOR, self.router.raft.read(Bytes::new(), Consistency::Linearizable)).await {
             Ok(Ok(_)) => {
-                let (polls, queries): (Vec<_>, _) = reads.into_iter().partition(|(_, body)| watch::is_poll(body));
+                let (polls, queries): (Vec<_>, _) = reads.into_iter().partition(|(_, body)| Poll::is_one(body));
                 for (ticket, body) in polls {
                     self.runtime.spawn(self.clone().answer_poll(ticket, body));
                 }

@@ -1,20 +1,17 @@
-//! Readers that go on from a stored index.
+//! Readers that go on from a stored index or cursor.
 
 use std::assert_matches;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use futures_util::FutureExt as _;
 use raft_core::{LogIndex, NodeId};
 use raft_node_replica::testing::TestCluster;
-use raft_node_replica::{Changes, Replica, ReplicaError};
+use raft_node_replica::{Changes, GapCause, ReplicaError};
 use testkit::apps::{AlarmCommand, Alarms};
-use testkit::{eventually, soon};
+use testkit::{Site, soon};
 
 use crate::support::{alarms, leave_behind, on_disk};
-
-/// How long a node waits for the changes that it fetches from other members.
-const FETCH_TIMEOUT: Duration = Duration::from_secs(5);
 
 type Notes = Alarms<false>;
 
@@ -35,23 +32,6 @@ async fn expect_note(changes: &mut Changes<Notes>, note: u64) {
     assert_eq!(soon("a change", changes.next()).await.unwrap().command, Some(AlarmCommand::Note(note)));
 }
 
-/// Like [`expect_note`], for a note that only other members have. Asks again if a busy machine has made those too slow.
-async fn expect_fetched_note(node: &Replica<Notes>, changes: &mut Changes<Notes>, note: u64) {
-    let change = soon("a change", async {
-        loop {
-            let position = changes.position();
-            let begin = Instant::now();
-            match changes.next().await {
-                Err(ReplicaError::Missed { .. }) if begin.elapsed() >= FETCH_TIMEOUT => {
-                    *changes = node.changes_after(position);
-                }
-                outcome => break outcome,
-            }
-        }
-    });
-    assert_eq!(change.await.unwrap().command, Some(AlarmCommand::Note(note)));
-}
-
 #[tokio::test]
 async fn a_node_gets_the_changes_in_its_snapshots_from_the_other_members() {
     let mut cluster = cluster(3).await;
@@ -61,12 +41,12 @@ async fn a_node_gets_the_changes_in_its_snapshots_from_the_other_members() {
     follower.raft().snapshot().await.unwrap();
     let follower = cluster.restart(follower.id()).await.unwrap();
     let mut changes = follower.changes_after(first);
-    expect_fetched_note(&follower, &mut changes, 2).await;
+    expect_note(&mut changes, 2).await;
 
     leave_behind(&cluster, follower.id(), AlarmCommand::Note(3)).await;
     note(&cluster, 3, 4).await;
     for note in [3, 4] {
-        expect_fetched_note(&follower, &mut changes, note).await;
+        expect_note(&mut changes, note).await;
     }
 }
 
@@ -119,14 +99,8 @@ async fn a_reader_goes_on_after_a_restart_and_reads_a_view_beside_commands() {
         cluster.node(id).unwrap().ready().await.unwrap();
     }
     let node = cluster.restart(node.id()).await.unwrap();
-    // On a busy machine the other members may answer too late, and the reader is told of a gap.
-    let (mut changes, change) = eventually("another member sends the change", async || {
-        let mut changes = node.changes_after(cursor);
-        let change = changes.next().await.ok()?;
-        Some((changes, change))
-    })
-    .await;
-    assert_eq!(change.command, Some(2));
+    let mut changes = node.changes_after(cursor);
+    assert_eq!(soon("a change", changes.next()).await.unwrap().command, Some(2));
 
     let (writer, runtime) = (node.clone(), tokio::runtime::Handle::current());
     let seen = changes.read_view(move |view| {
@@ -136,4 +110,44 @@ async fn a_reader_goes_on_after_a_restart_and_reads_a_view_beside_commands() {
     });
     assert_eq!(seen.await, Ok(3));
     assert_eq!(changes.next().await.unwrap().command, Some(4));
+}
+
+#[tokio::test]
+async fn a_read_moves_the_cursor_which_only_its_own_cluster_takes_and_a_recovery_keeps() {
+    let (site, anew) = (Site::for_one(), Site::for_one());
+    let builder = |site: &Site| site.place(alarms::<false>().keep_changes(1 << 20), 1, &[1]);
+    let node = builder(&site).start().await.unwrap();
+    let mut changes = node.changes();
+    for note in [1, 2] {
+        node.submit(AlarmCommand::Note(note)).await.unwrap();
+    }
+    let behind = changes.next().await.unwrap().cursor;
+    assert_eq!(changes.cursor(), behind);
+    changes.read(|_| ()).await.unwrap();
+    let last = changes.cursor();
+    node.shutdown().await.unwrap();
+    builder(&site).survivor_async().await.unwrap().recover_async().await.unwrap();
+
+    let (node, other) = (builder(&site).start().await.unwrap(), builder(&anew).start().await.unwrap());
+    for node in [&node, &other] {
+        node.submit(AlarmCommand::Note(3)).await.unwrap();
+    }
+    expect_note(&mut node.changes_from(last), 3).await;
+    assert_matches!(node.changes_from(behind).next().await, Err(ReplicaError::Missed { cause: GapCause::NotKept, .. }));
+    assert_matches!(other.changes_from(behind).next().await, Err(ReplicaError::ForeignCursor(_)));
+    node.shutdown().await.unwrap();
+    other.shutdown().await.unwrap();
+}
+
+#[tokio::test]
+async fn a_reply_of_another_type_is_a_gap_unless_the_reader_ignores_replies() {
+    let serving = |_| alarms::<false>().keep_changes(1 << 20).serve_clients(|_, _| true);
+    let cluster = TestCluster::start_with(1, serving).await.unwrap();
+    let older = cluster.remote("web").await.unwrap().with_types::<AlarmCommand, String, (), Vec<u64>>();
+    let (cursor, _) = older.query_with_cursor(()).await.unwrap();
+    note(&cluster, 1, 1).await;
+    let gap = older.changes_from(cursor).next().await;
+    assert_matches!(gap, Err(ReplicaError::Missed { cause: GapCause::Undecodable, .. }));
+    let change = older.changes_from(cursor).ignore_replies().next().await.unwrap();
+    assert_eq!((change.command, change.reply), (Some(AlarmCommand::Note(1)), None));
 }

@@ -2,4 +2,5 @@
 
 mod consumers;
 mod cursors;
+mod logs;
 mod stream;

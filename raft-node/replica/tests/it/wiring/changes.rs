@@ -3,7 +3,7 @@
 use std::assert_matches;
 
 use raft_node_replica::testing::TestCluster;
-use raft_node_replica::{Replica, ReplicaError};
+use raft_node_replica::{GapCause, Replica, ReplicaError};
 use testkit::apps::{Counter, keep_no_entries};
 use testkit::soon;
 
@@ -40,16 +40,16 @@ async fn a_node_keeps_the_changes_of_its_replay_and_announces_those_in_its_snaps
     let mut cluster = TestCluster::start_with(1, builder).await.unwrap();
     let node = cluster.leader().await.unwrap();
     let (first, _) = node.submit_with_index(1).await.unwrap();
-    node.submit(2).await.unwrap();
+    let (second, _) = node.submit_with_index(2).await.unwrap();
     let node = cluster.restart(node.id()).await.unwrap();
     node.ready().await.unwrap();
     assert_eq!(soon("a change", node.changes_after(first).next()).await.unwrap().command, Some(2));
 
-    let snapshot = node.raft().snapshot().await.unwrap();
+    node.raft().snapshot().await.unwrap();
     node.submit(3).await.unwrap();
     let mut changes = cluster.restart(node.id()).await.unwrap().changes_after(first);
     let gap = soon("the gap", changes.next()).await;
-    assert_matches!(gap, Err(ReplicaError::Missed { resume_after, .. }) if resume_after == snapshot);
+    assert_matches!(gap, Err(ReplicaError::Missed { resume_after, cause: GapCause::NotKept, .. }) if resume_after == second);
     let change = soon("a change", changes.next()).await.unwrap();
     assert_eq!((change.command, change.reply), (Some(3), Some(6)));
 }
