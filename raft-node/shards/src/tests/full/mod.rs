@@ -2,6 +2,7 @@
 
 mod backups;
 mod calls;
+mod changes;
 mod count;
 #[cfg(feature = "monitoring")]
 mod monitoring;
