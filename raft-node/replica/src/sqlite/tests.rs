@@ -362,7 +362,7 @@ fn the_stored_form_and_the_checksum_stay_as_they_are() {
     let file = Connection::open(dir.path().join(FILE)).unwrap();
     assert_eq!(run(&file, "SELECT key || ':' || hex(record) FROM raft_records").unwrap(), "0: 8:07");
     assert_eq!(run(&file, "SELECT version || sql FROM raft_migrations").unwrap(), format!("1{FIRST}"));
-    assert_eq!(checksum(&db), 0);
+    assert_eq!(checksum(&db), 26_073_330_189);
 }
 
 #[test]

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use raft_node_replica::sqlite::{Connection, SqlApp, SqlQueries, Sqlite, Transaction, rusqlite, schema_version};
 use raft_node_replica::testing::{TestCluster, check_disk_app};
-use raft_node_replica::{OnDisk, Replica, ReplicaBuilder};
+use raft_node_replica::{NodeId, OnDisk, Replica, ReplicaBuilder};
 use serde::{Deserialize, Serialize};
 use testkit::Site;
 use testkit::apps::{assert_refused, sees};
@@ -113,7 +113,12 @@ async fn a_migration_runs_at_one_index_once_all_members_have_it() {
 #[tokio::test]
 async fn a_new_cluster_has_all_migrations_without_its_last_member_which_stops_if_it_is_older() {
     let site = Site::new();
-    let new = async |id| builder::<2>(&site, id, &VOTERS).start().await.unwrap();
+    let new = async |id| {
+        // The node bootstraps without an answer from all initial members.
+        let dir = site.data_dir(NodeId(id));
+        std::fs::create_dir(&dir).and_then(|()| std::fs::write(dir.join("NEW_CLUSTER"), "")).unwrap();
+        builder::<2>(&site, id, &VOTERS).start().await.unwrap()
+    };
     let (one, two) = (new(1).await, new(2).await);
     assert_eq!(two.query(|db| count(db, "early")).await, Ok(0));
     let three = builder::<1>(&site, 3, &VOTERS).start().await.unwrap();
