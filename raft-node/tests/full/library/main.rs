@@ -3,3 +3,4 @@
 mod bank;
 mod replica_commands;
 mod shards;
+mod shards_admin;

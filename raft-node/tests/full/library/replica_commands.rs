@@ -70,6 +70,26 @@ async fn the_program_verifies_a_replica_and_refuses_the_commands_of_the_store() 
 }
 
 #[tokio::test]
+async fn the_program_writes_a_backup_of_a_replica_that_its_builder_restores() {
+    let files = Cluster::prepare(1, "");
+    let node = start(&files, 1, Gated::default()).await;
+    node.submit(5).await.unwrap();
+    run(&files, "backup saved --timeout 2m").await.assert_code(0);
+    run(&files, "backup other --timeout 2m --format etcd").await.assert_says(1, "no keys");
+    run(&files, "shards placement --timeout 2m").await.assert_says(1, "runs no `Shards`");
+    node.shutdown().await.unwrap();
+
+    let builder = || {
+        let builder = Replica::builder(Gated::default()).tls(tls(&files, NodeId(1))).data_dir(files.path("restored"));
+        builder.peers([(NodeId(1), files.address(NodeId(1)))])
+    };
+    builder().restore_async(files.path("saved")).await.unwrap();
+    let restored = builder().start().await.unwrap();
+    assert_eq!(restored.read(|state| state.sum).await, Ok(5));
+    restored.shutdown().await.unwrap();
+}
+
+#[tokio::test]
 async fn the_program_waits_for_a_checksum_that_takes_longer_than_its_timeout() {
     let files = Cluster::prepare(1, "");
     let app = Gated::default();

@@ -9,9 +9,9 @@ use serde_json::{Value, json};
 use testkit::apps::{Versioned, http_get};
 use testkit::{Cluster, Run as _, TIMEOUT, eventually, free_address};
 
-const SHARD: ShardId = ShardId(7);
+pub(crate) const SHARD: ShardId = ShardId(7);
 /// The text of a panic, which no client may see.
-const SECRET: &str = "the application's data";
+pub(crate) const SECRET: &str = "the application's data";
 
 /// Gives a node in this process the certificate and the directory that the `cluster` has prepared.
 fn place<A: App>(cluster: &Cluster, builder: ShardsBuilder<A>, id: NodeId) -> ShardsBuilder<A> {
@@ -25,21 +25,21 @@ async fn start<A: App>(cluster: &Cluster, builder: ShardsBuilder<A>, id: NodeId)
 }
 
 /// The exit code and the output of a command with `--json`.
-async fn json(cluster: &Cluster, line: &str) -> (i32, Value) {
+pub(crate) async fn json(cluster: &Cluster, line: &str) -> (i32, Value) {
     let outcome = cluster.command(line).arg("--json").run_async().await;
     (outcome.code, outcome.json())
 }
 
 /// An application that can misbehave at one node.
 #[derive(Serialize, Deserialize)]
-struct Sum {
+pub(crate) struct Sum {
     #[serde(skip)]
     node: u64,
     sum: u64,
 }
 
 #[derive(Serialize, Deserialize)]
-enum Order {
+pub(crate) enum Order {
     Add,
     AddOnlyAt(NodeId),
     PanicAt(NodeId),
@@ -71,21 +71,22 @@ impl Queries for Sum {
     }
 }
 
-fn builder(id: NodeId) -> ShardsBuilder<Sum> {
-    Shards::builder(move |_| Sum { node: id.0, sum: 0 }).timeout(TIMEOUT)
+pub(crate) fn builder(id: NodeId) -> ShardsBuilder<Sum> {
+    Shards::builder(move |_| Sum { node: id.0, sum: 0 }).timeout(TIMEOUT).answer_queries()
 }
 
 /// Running nodes, with three copies of [`SHARD`].
-struct Running {
-    nodes: BTreeMap<NodeId, Shards<Sum>>,
+pub(crate) struct Running {
+    pub(crate) nodes: BTreeMap<NodeId, Shards<Sum>>,
     /// The first should lead.
-    holders: Vec<NodeId>,
-    others: Vec<NodeId>,
-    cluster: Cluster,
+    pub(crate) holders: Vec<NodeId>,
+    pub(crate) others: Vec<NodeId>,
+    pub(crate) cluster: Cluster,
 }
 
 impl Running {
-    async fn start(count: u64, builder: impl Fn(NodeId) -> ShardsBuilder<Sum>) -> Self {
+    /// The nodes alone, without a shard.
+    pub(crate) async fn start_empty(count: u64, builder: impl Fn(NodeId) -> ShardsBuilder<Sum>) -> Self {
         let cluster = Cluster::prepare(count, "");
         let mut nodes = BTreeMap::new();
         for id in cluster.ids() {
@@ -94,6 +95,12 @@ impl Running {
         let first = &nodes[&NodeId(1)];
         eventually("all nodes are in the map", async || first.placement().await.unwrap().nodes.len() == nodes.len())
             .await;
+        Running { nodes, holders: Vec::new(), others: Vec::new(), cluster }
+    }
+
+    pub(crate) async fn start(count: u64, builder: impl Fn(NodeId) -> ShardsBuilder<Sum>) -> Self {
+        let Running { nodes, cluster, .. } = Self::start_empty(count, builder).await;
+        let first = &nodes[&NodeId(1)];
         first.create(SHARD, 3).await.unwrap();
         first.shard(SHARD).submit(Order::Add).await.unwrap();
         let holders = first.placement().await.unwrap().shards[&SHARD].wanted.clone();
@@ -102,19 +109,19 @@ impl Running {
     }
 
     /// Repeats a command until it exits with this `code`, and has printed these `words`.
-    async fn says(&self, line: &str, code: i32, words: &str) {
+    pub(crate) async fn says(&self, line: &str, code: i32, words: &str) {
         eventually(line, async || self.cluster.command(line).run_async().await.says(code, words)).await;
     }
 
-    async fn submit(&self, order: Order) {
+    pub(crate) async fn submit(&self, order: Order) {
         self.nodes[&self.holders[0]].shard(SHARD).submit(order).await.unwrap();
     }
 
-    async fn stop(&mut self, id: NodeId) {
+    pub(crate) async fn stop(&mut self, id: NodeId) {
         self.nodes.remove(&id).unwrap().shutdown().await.unwrap();
     }
 
-    async fn end(self) {
+    pub(crate) async fn end(self) {
         for node in self.nodes.values() {
             node.shutdown().await.unwrap();
         }

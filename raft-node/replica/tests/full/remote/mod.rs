@@ -1,5 +1,6 @@
 //! Clients that are no members.
 
+mod admin;
 mod commands;
 mod connections;
 mod queries;

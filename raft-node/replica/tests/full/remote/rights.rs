@@ -1,13 +1,12 @@
 //! Which client may make which call.
 
 use std::assert_matches;
-use std::time::Duration;
 
 use raft_core::NodeId;
-use raft_node_api::protocol::{BackupPiece, MemberChange};
+use raft_node_api::protocol::MemberChange;
 use raft_node_client::Error;
 use raft_node_replica::testing::TestCluster;
-use raft_node_replica::{Replica, ReplicaError, checksum_request};
+use raft_node_replica::{ReplicaError, checksum_request};
 use testkit::apps::assert_refused;
 use testkit::{Site, eventually};
 
@@ -84,18 +83,4 @@ async fn by_default_only_admin_administers() {
     let admin = remote(&cluster, "admin").await.client();
     admin.write(checksum_request(1)).await.unwrap();
     eventually("a snapshot", async || admin.snapshot(NodeId(1), HOUR).await).await;
-}
-
-#[tokio::test]
-async fn no_client_gets_a_backup() {
-    for serves_clients in [false, true] {
-        let builder = move |_| {
-            let builder = Replica::builder(<Calculator>::default());
-            if serves_clients { builder.serve_clients(|_, _| true) } else { builder }
-        };
-        let cluster = TestCluster::start_with(1, builder).await.unwrap();
-        let client = remote(&cluster, "root").await.client();
-        let piece = client.backup_piece(NodeId(1), BackupPiece::first(1, true), Duration::from_mins(1)).await;
-        assert_matches!(piece, Err(Error::BadRequest(why)) if why.contains("sends no backups"));
-    }
 }

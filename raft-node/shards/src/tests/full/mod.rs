@@ -1,5 +1,6 @@
 //! The tests that only `cargo xtask test --full` runs.
 
+mod admin;
 mod backups;
 mod calls;
 mod changes;
