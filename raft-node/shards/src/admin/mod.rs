@@ -30,7 +30,7 @@ use crate::placement::is_moving;
 const MAX_JOBS: usize = 64;
 /// Most restores that run at a time. Each has one uploaded file on the disk.
 const MAX_RESTORES: usize = 4;
-/// How long a poll waits for news. A longer wait would be logged as a slow request.
+/// How long a poll waits for news. It is well below any client's timeout.
 const POLL_WAIT: Duration = Duration::from_millis(50);
 const LONGEST_WAIT: Duration = Duration::from_hours(24);
 

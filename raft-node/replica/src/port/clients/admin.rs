@@ -89,6 +89,7 @@ impl<A: Application> Clients<A> {
             Ok(jobs) => jobs,
             Err(refusal) => return refuse(ticket, refusal),
         };
+        ticket.exempt_from_log();
         let state = self.state_after(&*jobs, &ticket, &body).await.unwrap_or_else(JobState::failed);
         match format::encode([], &state) {
             Ok(answer) => ticket.answer(&answer),
