@@ -69,6 +69,11 @@ pub fn take_shard_count(body: &mut Bytes) -> Option<u32> {
     Some(count)
 }
 
+/// Whether only a node that can give out and check cursors can answer this read.
+pub fn needs_cursor(body: &[u8]) -> bool {
+    body.starts_with(&QUERY_CURSOR) || body.starts_with(&WATCH_CURSOR)
+}
+
 /// The place of a command in a client's session.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Place {

@@ -1,18 +1,23 @@
 //! The stream of what a node has applied.
 
 use std::fmt;
+use std::time::Duration;
 
 use raft_core::LogIndex;
 use raft_net::harmless;
 use raft_node_remote::reader::Reader;
 use raft_node_remote::{Change, Cursor};
 use raft_node_runtime::cluster::route::Repeat;
+use tokio::time::timeout;
 
 use super::Replica;
 use crate::application::disk::BackgroundReads;
 use crate::application::replicated::Replicated;
 use crate::error::ReplicaError;
 use crate::state::feed::Feed;
+
+/// A cluster from before version 0.3.0 gets its UUID only when all members run. Its streams must work meanwhile.
+const UUID_WITHIN: Duration = Duration::from_secs(5);
 
 /// Reads what a node applies, in order. See [`Replica::changes`].
 ///
@@ -93,7 +98,12 @@ impl<A: Replicated> Changes<A> {
                 leader = self.replica.caught_up() => leader.map(drop),
             };
             match outcome {
-                Ok(()) => self.awaited = None,
+                Ok(()) => {
+                    if self.reader.position().is_strict {
+                        self.wait_for_uuid().await;
+                    }
+                    self.awaited = None;
+                }
                 Err(ReplicaError::Unavailable(_)) => {}
                 Err(_) => return,
             }
@@ -115,8 +125,8 @@ impl<A: Replicated> Changes<A> {
     /// # Errors
     /// As for `Replica::read`.
     pub async fn read<T>(&mut self, query: impl FnOnce(&A::State) -> T) -> Result<T, ReplicaError> {
+        self.prepare_read().await?;
         let feed = self.feed();
-        self.replica.wait_applied(feed.unrecorded_through()).await?;
         let (answer, place) = self.replica.read(|state| (query(state), place_of_state(feed))).await?;
         self.move_to(place);
         Ok(answer)
@@ -138,8 +148,8 @@ impl<A: Replicated> Changes<A> {
     where
         A::State: BackgroundReads,
     {
+        self.prepare_read().await?;
         let replica = self.replica.clone();
-        replica.wait_applied(self.feed().unrecorded_through()).await?;
         replica.caught_up().await?;
         let end = replica.member.router.begin(Repeat::Harmless).end;
         let readers = replica.member.shared.readers.clone();
@@ -158,7 +168,7 @@ impl<A: Replicated> Changes<A> {
 
     /// The cursor after which the stream goes on, for [`Replica::changes_from`].
     ///
-    /// A stream that has begun at an index, or before its node was [ready](Replica::ready), gets its cursor with its first
+    /// A stream that has begun at an index, or at a node that has not found its cluster yet, gets its cursor with its first
     /// change, gap or read. To go on from an earlier cursor gives a gap with the cause [`Unknown`](crate::GapCause::Unknown).
     pub fn cursor(&self) -> Cursor {
         self.reader.cursor()
@@ -167,6 +177,22 @@ impl<A: Replicated> Changes<A> {
     /// The index after which the stream goes on, for [`Replica::changes_after`].
     pub fn position(&self) -> LogIndex {
         self.reader.position().index
+    }
+
+    async fn prepare_read(&self) -> Result<(), ReplicaError> {
+        // Entries that were being applied when the first reader came are not recorded.
+        self.replica.wait_applied(self.feed().unrecorded_through()).await?;
+        if self.feed().history().is_none() {
+            self.replica.caught_up().await?;
+            self.wait_for_uuid().await;
+        }
+        Ok(())
+    }
+
+    /// A new cluster serves reads a moment before it has its UUID, without which it has no cursors.
+    async fn wait_for_uuid(&self) {
+        let mut stated = self.replica.raft().foundings().own();
+        let _ = timeout(UUID_WITHIN, stated.wait_for(|stated| stated.id().is_some())).await;
     }
 
     fn feed(&self) -> &Feed {

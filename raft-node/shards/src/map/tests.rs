@@ -249,3 +249,19 @@ fn the_map_has_limits() {
     (0..MAX_SHARDS as u32).for_each(|shard| create(shard).unwrap());
     assert_eq!(create(u32::MAX), Err(MapError::Full));
 }
+
+/// Applications store cursors with this id.
+#[test]
+fn the_id_of_a_history_stays_as_it_is() {
+    let entry = ShardEntry {
+        generation: 2,
+        wanted: Vec::new(),
+        founders: [(NodeId(1), 11), (NodeId(3), 33)].into(),
+        departed: [].into(),
+        is_seeded: false,
+        is_filling: false,
+        served_before: 0,
+        members: None,
+    };
+    assert_eq!(entry.history_id(ShardId(7)), 0xf81e_49b6_205d_2a43);
+}

@@ -4,9 +4,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use raft_core::GroupId;
 use raft_node_api::protocol::Response;
 use raft_node_api::{Consistency, RequestError};
 use raft_node_remote::poll::Poll;
+use raft_node_remote::wire;
 use raft_node_runtime::server::Ticket;
 use tokio::time::{Instant, timeout, timeout_at};
 
@@ -17,12 +19,12 @@ use crate::port::rights::Queried;
 
 /// How long queries wait for this node to catch up, and again for its state, before their client is sent to another node.
 pub(crate) const WAIT_FOR: Duration = Duration::from_secs(2);
-/// When to repeat a query for which the node had no thread.
+/// When to repeat a query for which the node had no thread, or no UUID.
 const RETRY_AFTER: Duration = Duration::from_millis(50);
 
 impl<A: Application> Clients<A> {
     /// Answers queries once this node has applied all that was committed before they came.
-    pub(super) async fn read(self: &Arc<Self>, reads: Vec<(Ticket, Bytes)>) {
+    pub(super) async fn read(self: &Arc<Self>, mut reads: Vec<(Ticket, Bytes)>) {
         if reads.is_empty() {
             return;
         }
@@ -30,6 +32,11 @@ impl<A: Application> Clients<A> {
         reads.iter().filter(|(_, body)| Poll::is_one(body)).for_each(|(ticket, _)| ticket.exempt_from_log());
         match timeout(WAIT_FOR, self.router.raft.read(Bytes::new(), Consistency::Linearizable)).await {
             Ok(Ok(_)) => {
+                if self.awaits_uuid() {
+                    for (ticket, _) in reads.extract_if(.., |(_, body)| wire::needs_cursor(body)) {
+                        ticket.respond(&Response::Busy { retry_after: RETRY_AFTER });
+                    }
+                }
                 let (polls, queries): (Vec<_>, _) = reads.into_iter().partition(|(_, body)| Poll::is_one(body));
                 for (ticket, body) in polls {
                     self.runtime.spawn(self.clone().answer_poll(ticket, body));
@@ -41,6 +48,11 @@ impl<A: Application> Clients<A> {
             }
             _ => reads.into_iter().for_each(|(ticket, _)| self.redirect(ticket)),
         }
+    }
+
+    /// A new cluster serves reads a moment before it has its UUID, without which it has no cursors.
+    fn awaits_uuid(&self) -> bool {
+        self.router.raft.group() == GroupId::FIRST && self.shared.feed.history().is_none()
     }
 
     /// Answers queries from the present state, unless this node is no member: then its state is empty, or stands still.
