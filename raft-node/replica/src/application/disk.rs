@@ -126,7 +126,7 @@ pub trait DiskApp: Send + 'static {
     /// See [`App::next_deadline`](crate::App::next_deadline). It is called between two transactions.
     ///
     /// # Errors
-    /// The node stops, or does not start. Without [`USES_TIME`](Self::USES_TIME) it goes on, and does not ask again.
+    /// The node stops, or does not start. Without [`USES_TIME`](Self::USES_TIME) the error is ignored.
     fn next_deadline(&self) -> Result<Option<Duration>, AppError> {
         Ok(None)
     }

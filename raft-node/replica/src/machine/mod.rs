@@ -293,13 +293,14 @@ impl<A: Application> Machine<A> {
         let app = app.ok_or(Failure::Gone)?;
         if !A::USES_TIME && self.probes_deadline {
             match caught(|| app.next_deadline()) {
-                Ok(Ok(None)) => {}
+                // Without `USES_TIME` the call need not work, so a failure must not stop the node. It may work after a migration.
+                Ok(Ok(None) | Err(_)) => {}
                 Ok(Ok(Some(_))) => {
                     self.shared.ignored_deadline.note();
                     self.probes_deadline = false;
                 }
-                // Without `USES_TIME` the call need not work, so its failure must not stop the node.
-                Ok(Err(_)) | Err(_) => self.probes_deadline = false,
+                // Each further panic would be printed.
+                Err(_) => self.probes_deadline = false,
             }
         }
         (self.shard_count_of)(app).map_or(Ok(()), |stored| self.require_shard_count(stored))

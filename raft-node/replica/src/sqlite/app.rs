@@ -72,7 +72,7 @@ pub trait SqlApp: 'static {
     /// See [`App::next_deadline`](crate::App::next_deadline). It must change nothing.
     ///
     /// # Errors
-    /// The node stops, or does not start.
+    /// The node stops, or does not start. Without [`USES_TIME`](Self::USES_TIME) the error is ignored.
     fn next_deadline(db: &Connection) -> rusqlite::Result<Option<Duration>> {
         let _ = db;
         Ok(None)

@@ -19,7 +19,7 @@ use crate::machine::{Failure, Machine};
 use crate::state::shared::Shared;
 use crate::testing::check_disk_app;
 
-/// With this note, the next deadline cannot be read.
+/// While this is the last note, the next deadline cannot be read.
 const UNREADABLE: u64 = u64::MAX;
 
 /// Alarms and records in one file, which each commit replaces.
@@ -62,7 +62,7 @@ impl<const USES_TIME: bool> DiskApp for AlarmFile<USES_TIME> {
     }
 
     fn next_deadline(&self) -> Result<Option<Duration>, AppError> {
-        if self.alarms.notes.contains(&UNREADABLE) {
+        if self.alarms.notes.last() == Some(&UNREADABLE) {
             return Err("there is no table of deadlines".into());
         }
         Ok(self.alarms.next_deadline())
@@ -208,7 +208,10 @@ fn a_deadline_before_the_time_is_on_and_an_unreadable_one_without_the_time_are_n
     let dir = tempfile::tempdir().unwrap();
     let mut older = AlarmFile::<false>::machine(dir.path()).unwrap();
     apply_unstamped(&mut older, &Command::Note(UNREADABLE));
+    apply_unstamped(&mut older, &Command::Set { id: 1, after: HOUR });
     assert_eq!(older.shared().ignored_deadline.problem(), None);
+    apply_unstamped(&mut older, &Command::Note(1));
+    assert!(older.shared().ignored_deadline.problem().is_some(), "it is readable now");
 }
 
 #[test]
