@@ -80,7 +80,7 @@ pub mod runtime;
 pub mod sessions;
 
 pub use raft_core::{LogIndex, NodeId, Role};
-pub use raft_net::{CongestionControl, TlsIdentity, pki};
+pub use raft_net::{CongestionControl, TlsFiles, TlsIdentity, pki};
 #[cfg(feature = "sqlite")]
 pub use raft_node_replica::sqlite;
 pub use raft_node_replica::{

@@ -4,6 +4,7 @@ mod algorithms;
 mod any_name;
 mod authority;
 pub(crate) mod explain;
+pub(crate) mod files;
 mod filter;
 pub mod hosts;
 pub(crate) mod identity;
@@ -12,6 +13,7 @@ pub(crate) mod names;
 pub(crate) mod pair;
 mod pem;
 pub mod pki;
+pub mod renewal;
 mod revocation;
 pub mod tcp;
 #[doc(hidden)]

@@ -57,7 +57,7 @@ pub use cursor::{Cursor, ParseCursorError};
 pub use error::{GapCause, ReplicaError};
 pub use placement::{NodePlacement, Placement, ShardPlacement};
 pub use raft_core::{LogIndex, NodeId};
-pub use raft_net::{TlsIdentity, pki};
+pub use raft_net::{TlsFiles, TlsIdentity, pki};
 pub use raft_node_api::trouble::Trouble;
 pub use raft_node_api::{Backup, ShardId};
 pub use remote::{Remote, RemoteOptions};

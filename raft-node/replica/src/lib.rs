@@ -59,7 +59,7 @@ pub use handle::leadership::Leadership;
 pub use peers::verify::VerifyError;
 pub use port::rights::{Admin, Answering, Call, Queries, TryQueries};
 pub use raft_core::{LogIndex, NodeId, Role};
-pub use raft_net::{CongestionControl, TlsIdentity, pki};
+pub use raft_net::{CongestionControl, TlsFiles, TlsIdentity, pki};
 pub use raft_node_remote::{AdminProgress, ShardsAdmin};
 pub use raft_node_remote::{
     Change, Cursor, EventError, GapCause, ParseCursorError, Remote, RemoteChanges, RemoteOptions,

@@ -104,7 +104,7 @@ impl ClientFile {
             cluster,
             nodes,
             read_from,
-            tls: file.tls.validate(source)?,
+            tls: source.tls_files(file.tls)?,
             timeout: file.timeout_ms.map(Duration::from_millis),
         })
     }

@@ -29,12 +29,10 @@ pub use client::ClientFile;
 pub use etcd::EtcdConfig;
 pub use node::{EngineName, Limits, LogFormat, LogSettings, NodeConfig, Overrides};
 use raft_core::NodeId;
-use raft_net::TlsIdentity;
-use raft_net::pki::RevocationList;
+pub use raft_net::TlsFiles;
 pub use raft_node_kv::access::{Access, Right};
 use raft_node_runtime::cluster::address;
 pub use raft_node_runtime::cluster::address::is_address;
-use serde::Deserialize;
 use serde::de::DeserializeOwned;
 
 use self::variables::{Naming, Variables};
@@ -85,40 +83,6 @@ pub enum ConfigError {
     },
 }
 
-/// Paths of the certificates and the key.
-#[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct TlsFiles {
-    /// Certificate of the authority, PEM.
-    pub ca: PathBuf,
-    /// Own certificate, PEM.
-    pub cert: PathBuf,
-    /// Key of the own certificate, PEM.
-    pub key: PathBuf,
-    /// Revocation lists, PEM or DER.
-    pub crl: Option<PathBuf>,
-}
-
-impl TlsFiles {
-    /// Loads the files.
-    ///
-    /// # Errors
-    /// A file is missing, or is not valid.
-    pub fn load(&self) -> Result<TlsIdentity, raft_net::TlsError> {
-        let revoked = self.crl.as_deref().map(RevocationList::load).transpose()?;
-        Ok(TlsIdentity::load(&self.ca, &self.cert, &self.key)?.revoking(revoked.unwrap_or_default()))
-    }
-
-    fn validate(self, source: &Source<'_>) -> Result<Self, ConfigError> {
-        Ok(TlsFiles {
-            ca: source.file("tls.ca", &self.ca)?,
-            cert: source.file("tls.cert", &self.cert)?,
-            key: source.file("tls.key", &self.key)?,
-            crl: self.crl.map(|crl| source.file("tls.crl", &crl)).transpose()?,
-        })
-    }
-}
-
 /// The content of a node's file, or of a client's. The two are easily mixed up.
 trait Content: DeserializeOwned {
     /// A section that this kind of file must have, and the other must not.
@@ -160,6 +124,16 @@ impl<'a> Source<'a> {
 
     fn address<T>(&self, key: &str, text: &str, parse: fn(&str) -> Result<T, String>) -> Result<T, ConfigError> {
         parse(text).map_err(|problem| self.invalid(key, format!("{}, but {problem}", address::quoted(text))))
+    }
+
+    /// Resolves the paths of `[tls]`.
+    fn tls_files(&self, files: TlsFiles) -> Result<TlsFiles, ConfigError> {
+        Ok(TlsFiles {
+            ca: self.file("tls.ca", &files.ca)?,
+            cert: self.file("tls.cert", &files.cert)?,
+            key: self.file("tls.key", &files.key)?,
+            crl: files.crl.map(|crl| self.file("tls.crl", &crl)).transpose()?,
+        })
     }
 
     /// Parses a table of node ids and addresses.

@@ -7,7 +7,8 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use raft_core::{Lease, NodeId};
-use raft_net::CongestionControl;
+use raft_net::renewal::Renewal;
+use raft_net::{CongestionControl, TlsError, TlsIdentity};
 use raft_node_api::MemberInfo;
 use raft_node_kv::{KvOptions, MAX_KEY_BYTES, MAX_VALUE_BYTES};
 use raft_node_runtime::cluster::address::{is_same, parse_listen_address, parse_peer_address};
@@ -413,6 +414,16 @@ impl NodeConfig {
         Self::validate(&source, source.parse(text)?, overrides, has_request)
     }
 
+    /// Loads the node's certificate.
+    ///
+    /// # Errors
+    /// The files cannot be used, or the certificate is revoked or is not that of this node.
+    pub fn certificate(&self) -> Result<Renewal<TlsIdentity>, TlsError> {
+        let renewal = self.tls.renewal()?;
+        renewal.current().borrow().expect_node(&self.cluster, self.id)?;
+        Ok(renewal)
+    }
+
     /// The settings for all connections of this node.
     #[doc(hidden)]
     pub fn net_settings(&self) -> raft_net::NetSettings {
@@ -499,7 +510,7 @@ impl NodeConfig {
             format: overrides.log_format.unwrap_or(log.format),
         };
         let metrics_listen = metrics.listen.map(|text| source.address("metrics.listen", &text, parse_listen_address));
-        let tls = tls.validate(source)?;
+        let tls = source.tls_files(tls)?;
         let own = peers.get(&id).map(String::as_str);
         let etcd = etcd.map(|etcd| etcd.validate(source, own, tls.crl.clone())).transpose()?;
         if storage.history_retention_ms.is_some_and(|ms| ms < 1000) {

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result};
 use raft_net::TlsIdentity;
+use raft_net::renewal::Renewal;
 use raft_node::config::NodeConfig;
 use raft_node::kv::{KvIdentity, KvStore};
 use raft_node::{Damage, Fatal, GroupOptions, Node};
@@ -20,7 +21,7 @@ use raft_storage::Identity;
 use tokio::sync::{oneshot, watch};
 
 use super::application::KvApplication;
-use super::certificates::Certificates;
+use super::certificates;
 use super::drop_in::InPlaceOfEtcd;
 use super::repair::{self, End};
 use super::services::{self, Services};
@@ -32,7 +33,7 @@ pub(crate) async fn run(mut config: NodeConfig, joins: bool, signals: Signals) -
     let obsolete = start::plan(&config, joins)?.obsolete;
     config.tcp = listens_on_tcp(&config)?;
     let in_place = InPlaceOfEtcd::new(&config);
-    let certificates = Certificates::load(&config, Some(in_place.other_cluster()))?;
+    let certificates = certificates::of_node(&config, Some(in_place.other_cluster()))?;
     obsolete.into_iter().try_for_each(|marker| marker.delete(&config.data_dir))?;
     let repairs = if config.repair { Repairs::WithRestarts } else { Repairs::Never };
     let repair = Repair::open(&config.data_dir, layout::LAYOUT, &config.cluster, config.id, repairs)?;
@@ -55,7 +56,7 @@ struct Parts<'a> {
     repair: Repair,
     monitoring: &'a mut Monitoring,
     in_place: InPlaceOfEtcd,
-    certificates: Certificates<TlsIdentity>,
+    certificates: Renewal<TlsIdentity>,
 }
 
 /// Reads the certificates that a start would read, and returns what it would warn of.
@@ -85,7 +86,7 @@ fn listens_on_tcp(config: &NodeConfig) -> Result<bool> {
 
 /// The part of [`check`] that does not look at the data directory.
 pub(crate) fn check_certificates(config: &NodeConfig) -> Result<Vec<String>> {
-    Ok([Certificates::load(config, None)?.warnings(), services::check(config)?].concat())
+    Ok([certificates::of_node(config, None)?.warnings(), services::check(config)?].concat())
 }
 
 async fn serve(config: &NodeConfig, parts: Parts<'_>, Signals { mut stop, reload }: Signals) -> Result<End> {

@@ -9,7 +9,7 @@ use raft_node::{Conflict, StartError};
 use raft_node_client::Dialler;
 use raft_node_runtime::{Raise, StoppedNode, Surveyor};
 
-use super::certificates::Certificates;
+use super::certificates;
 use super::errors::told;
 use super::{advice, stopped};
 
@@ -47,7 +47,7 @@ pub(crate) fn check_restore(config: &NodeConfig, in_backup: &Membership, assumes
 }
 
 fn surveyor(config: &NodeConfig, assumes_lost: bool) -> Surveyor {
-    let certificates = Certificates::load(config, None).map_err(|error| told(&error));
+    let certificates = certificates::of_node(config, None).map_err(|error| told(&error));
     Surveyor {
         id: config.id,
         peers: config.peers.clone(),

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use anyhow::{Context as _, Result};
 use raft_net::TlsIdentity;
+use raft_net::renewal::Renewal;
 use raft_net::tcp::ServerIdentity;
 use raft_node::Node;
 use raft_node::config::NodeConfig;
@@ -18,7 +19,7 @@ use raft_node_runtime::startup::Outcome;
 use tokio::sync::Notify;
 
 use super::application::KvApplication;
-use super::certificates::Certificates;
+use super::certificates;
 use super::checks::StoreComparison;
 
 /// Made before the node starts, so that a port that is taken or a wrong certificate changes nothing.
@@ -26,7 +27,7 @@ pub(super) struct Services {
     config: NodeConfig,
     pub(super) duties: Duties,
     /// Those of `[etcd]`, until they are [kept](Self::keep_certificates).
-    certificates: Option<Certificates<ServerIdentity>>,
+    certificates: Option<Renewal<ServerIdentity>>,
     port: Option<etcd::Port>,
     server: Option<etcd::Server>,
 }
@@ -37,19 +38,20 @@ pub(super) fn check(config: &NodeConfig) -> Result<Vec<String>> {
     Ok([access_warnings(config), of_certificates].concat())
 }
 
-fn port_certificates(config: &NodeConfig) -> Result<Option<Certificates<ServerIdentity>>> {
+fn port_certificates(config: &NodeConfig) -> Result<Option<Renewal<ServerIdentity>>> {
     let Some(etcd) = &config.etcd else { return Ok(None) };
     let whose = if config.drop_in.is_some() { "for clients" } else { "of `[etcd]`" };
     let advertised = match &config.drop_in {
         Some(drop_in) => drop_in.client_urls.iter().filter(|url| url.starts_with("https://")).cloned().collect(),
         None => vec![etcd.advertise.clone()],
     };
-    let loaded = etcd.options.tls.clone().map(|settings| Certificates::load_for_port(settings, advertised)).transpose();
-    let mut certificates = loaded.with_context(|| format!("the certificates {whose} cannot be used"))?;
-    if let (Some(certificates), None) = (&mut certificates, &config.drop_in) {
-        certificates.url = Some(etcd.advertise.clone());
+    let loaded = etcd.options.tls.clone().map(|settings| certificates::of_port(settings, advertised)).transpose();
+    let loaded = loaded.with_context(|| format!("the certificates {whose} cannot be used"))?;
+    if config.drop_in.is_some() {
+        return Ok(loaded);
     }
-    Ok(certificates)
+    let url = etcd.advertise.clone();
+    Ok(loaded.map(|renewal| renewal.warn_also(move |certificate| certificates::lacks_host(certificate, &url))))
 }
 
 /// Names in `[access]` that can be meant for the port, but are more likely mistakes.
@@ -82,10 +84,8 @@ impl Services {
             announcement: announcement(config),
             election_timeout,
         };
-        let port = config
-            .etcd
-            .as_ref()
-            .map(|etcd| etcd::Port::bind(etcd.into(), certificates.as_ref().map(Certificates::current)));
+        let port =
+            config.etcd.as_ref().map(|etcd| etcd::Port::bind(etcd.into(), certificates.as_ref().map(Renewal::current)));
         let port = port.transpose()?;
         let duties = Duties { url: port.as_ref().map(etcd::Port::url), ..duties };
         Ok(Services { config: config.clone(), duties, certificates, port, server: None })
@@ -95,7 +95,7 @@ impl Services {
     pub(super) fn application(&self, kv_service: Arc<KvService>) -> KvApplication {
         KvApplication {
             kv_service,
-            port_certificate: self.certificates.as_ref().map(Certificates::current),
+            port_certificate: self.certificates.as_ref().map(Renewal::current),
             port_metrics: self.port.as_ref().map(etcd::Port::metrics),
             is_ready_only_when_listed: self.config.drop_in.is_some(),
             has_only_https_peers: false.into(),
@@ -106,7 +106,7 @@ impl Services {
     /// Listens at `--listen-metrics-urls`.
     pub(super) fn serve_probes(&self, findings: &Arc<Findings>) -> Result<()> {
         if let Some(drop_in) = &self.config.drop_in {
-            let certificate = self.certificates.as_ref().map(Certificates::current);
+            let certificate = self.certificates.as_ref().map(Renewal::current);
             let served = etcd::serve_probes(&drop_in.metrics, findings, certificate.as_ref());
             served.context("metrics cannot be served (--listen-metrics-urls)")?;
         }
@@ -141,7 +141,7 @@ impl Services {
     }
 
     /// Watches the files of the node's `own` certificate, and those of `[etcd]`. Both are read at once on a `reload`.
-    pub(super) fn keep_certificates(&mut self, node: &Node, own: Certificates<TlsIdentity>, reload: Arc<Notify>) {
+    pub(super) fn keep_certificates(&mut self, node: &Node, own: Renewal<TlsIdentity>, reload: Arc<Notify>) {
         let (for_node, for_port) = (Arc::new(Notify::new()), Arc::new(Notify::new()));
         node.spawn(own.keep(for_node.clone()));
         if let Some(port) = self.certificates.take() {

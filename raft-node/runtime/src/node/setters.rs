@@ -43,10 +43,12 @@ macro_rules! node_setters {
             self
         }
 
-        /// A channel for renewed certificates and keys, each of which replaces the one before.
+        /// A channel for renewed certificates and keys, each of which replaces the one before, such as that of
+        /// [`TlsFiles::watch`](raft_net::TlsFiles::watch). Without [`tls`](Self::tls), the node starts with its present value.
         ///
         /// Existing connections stay as they are. A certificate that is not this node's is refused, with a warning.
         pub fn renewed_tls(mut self, renewed: tokio::sync::watch::Receiver<raft_net::TlsIdentity>) -> Self {
+            self.node.tls.get_or_insert_with(|| renewed.borrow().clone());
             self.node.renewed_tls = Some(renewed);
             self
         }

@@ -11,7 +11,7 @@ use raft_node_runtime::startup::{Force, Interrupted, LogState, Outcome, Refusal,
 
 use super::found::{self, Found};
 use super::{convert, data_dir};
-use crate::daemon::certificates::Certificates;
+use crate::daemon::certificates;
 use crate::daemon::{services, start, writable};
 
 /// What a dry run has found.
@@ -57,7 +57,7 @@ impl Report {
     /// `has_snapshot`: a snapshot is checked too, and may take the place of the directory.
     pub(crate) fn check_start(&mut self, config: &NodeConfig, wal_dir: Option<&Path>, has_snapshot: bool) {
         let Some(drop_in) = &config.drop_in else { return };
-        if let Some(for_peers) = self.take(Certificates::load(config, None)) {
+        if let Some(for_peers) = self.take(certificates::of_node(config, None)) {
             self.warnings.extend(for_peers.warnings());
             if !for_peers.current().borrow().names_own_host() {
                 let address = &drop_in.address;
