@@ -158,7 +158,8 @@ pub(super) enum CertCommand {
 
 #[derive(Debug, Args)]
 pub(super) struct AuthorityArgs {
-    /// Folder with the files that `cert ca` made
+    /// Folder with the files that `cert ca` made. For a CA of your own: ca.pem, ca.key and, to issue certificates for nodes and
+    /// clients, a file ca.cluster with the cluster's name
     #[arg(id = "authority", long = "ca", value_name = "DIR")]
     pub(super) dir: PathBuf,
 }

@@ -55,7 +55,7 @@ pub(super) fn make(command: CertCommand) -> Result<String> {
             hand_out(&from, &out, &name, &name, &credentials)
         }
         CertCommand::Etcd { authority: from, hosts, out } => {
-            let (authority, _) = load(&from)?;
+            let authority = load_authority(&from)?;
             if authority.valid_until() < SystemTime::now() {
                 bail!("the authority has expired, so etcd's clients would refuse this certificate: {REPLACE}");
             }
@@ -63,7 +63,7 @@ pub(super) fn make(command: CertCommand) -> Result<String> {
             let hosts = if authority.has_name_constraints() { hosts } else { with_loopback(hosts) };
             hand_out(&from, &out, "etcd", &server_holder(&hosts), &authority.issue_server(&hosts, out.validity())?)
         }
-        CertCommand::Revoke { authority: from, revoked } => revoke::run(&load(&from)?.0, &from.dir, &revoked),
+        CertCommand::Revoke { authority: from, revoked } => revoke::run(&load_authority(&from)?, &from.dir, &revoked),
     }
 }
 
@@ -118,12 +118,17 @@ impl OutArgs {
     }
 }
 
-pub(super) fn load(args: &AuthorityArgs) -> Result<(CertificateAuthority, String)> {
+fn load_authority(args: &AuthorityArgs) -> Result<CertificateAuthority> {
     if args.dir.is_file() {
         bail!("{} is a file: --ca takes the folder with ca.pem, ca.key and {CLUSTER_FILE}", args.dir.display());
     }
-    let authority = CertificateAuthority::load(&args.dir.join("ca.pem"), &args.dir.join("ca.key"))
-        .context("cannot use the certificate authority (`raft-node cert ca` makes one)")?;
+    CertificateAuthority::load(&args.dir.join("ca.pem"), &args.dir.join("ca.key"))
+        .context("cannot use the certificate authority (`raft-node cert ca` makes one)")
+}
+
+/// Loads the authority, and the name of its cluster.
+pub(super) fn load(args: &AuthorityArgs) -> Result<(CertificateAuthority, String)> {
+    let authority = load_authority(args)?;
     let file = args.dir.join(CLUSTER_FILE);
     let cluster = read_text(&file)
         .with_context(|| format!("cannot read {}, which holds the name of the cluster", file.display()))?;
