@@ -16,6 +16,7 @@ use raft_node_api::facts::Facts;
 use raft_node_client::{Client, ClientConfig, Consistency};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
+use tokio::sync::watch;
 use tokio::task::JoinSet;
 
 use crate::admin::ShardsAdmin;
@@ -40,11 +41,12 @@ pub struct RemoteOptions {
     timeout: Duration,
     tcp_at_once: bool,
     shard_count: Option<u32>,
+    renewed_tls: Option<watch::Receiver<TlsIdentity>>,
 }
 
 impl Default for RemoteOptions {
     fn default() -> Self {
-        RemoteOptions { timeout: TIMEOUT, tcp_at_once: false, shard_count: None }
+        RemoteOptions { timeout: TIMEOUT, tcp_at_once: false, shard_count: None, renewed_tls: None }
     }
 }
 
@@ -65,6 +67,12 @@ impl RemoteOptions {
     pub fn shard_count(self, count: u32) -> Self {
         RemoteOptions { shard_count: Some(count), ..self }
     }
+
+    /// A channel for renewed certificates, such as that of [`TlsFiles::watch`](raft_net::TlsFiles::watch). Each has the effect
+    /// of [`Remote::renew_tls`], or is refused with a warning.
+    pub fn renewed_tls(self, renewed: watch::Receiver<TlsIdentity>) -> Self {
+        RemoteOptions { renewed_tls: Some(renewed), ..self }
+    }
 }
 
 /// A client of a cluster of `Replica`s that is no member. The nodes must have called `serve_clients`.
@@ -83,7 +91,7 @@ pub struct Remote<Command, Reply, Query = (), Answer = ()> {
 
 /// The parts of a client that do not depend on the application's types.
 struct Inner {
-    /// The task that follows the members. It ends when the set is dropped.
+    /// The tasks that follow the members and the certificate. They end when the set is dropped.
     following: Arc<JoinSet<()>>,
     /// The name in the client's certificate.
     name: CertifiedName,
@@ -172,6 +180,9 @@ impl<C, R, Q, A> Remote<C, R, Q, A> {
         }
         let mut following = JoinSet::new();
         following.spawn(client.clone().follow_members(addresses, name.cluster.clone()));
+        if let Some(renewed) = options.renewed_tls {
+            following.spawn(follow_renewals(client.clone(), name.clone(), renewed));
+        }
         Ok(Self::new(Arc::new(following), name, client, options.shard_count))
     }
 
@@ -181,15 +192,7 @@ impl<C, R, Q, A> Remote<C, R, Q, A> {
     /// # Errors
     /// [`ReplicaError::Refused`] if the certificate is not usable, or has another name or cluster. The former one stays in use.
     pub fn renew_tls(&self, tls: &TlsIdentity) -> Result<(), ReplicaError> {
-        let Inner { name, client, .. } = &*self.inner;
-        // Sessions belong to a name.
-        if name != tls.name() {
-            return Err(ReplicaError::Refused(format!(
-                "the new certificate is for {}, but this is {name}",
-                tls.name()
-            )));
-        }
-        client.renew_tls(tls).map_err(ReplicaError::of_read)
+        renew(&self.inner.client, &self.inner.name, tls)
     }
 
     /// The client of one shard of a cluster of `Shards`, over the same connections. It finds the shard, also while that
@@ -347,5 +350,23 @@ impl<C, R, Q: Serialize, A: DeserializeOwned> Remote<C, R, Q, A> {
     async fn run_query(&self, tag: [u8; 4], query: Q, consistency: Consistency) -> Result<Bytes, ReplicaError> {
         let body = wire::encode_query(tag, &query)?;
         self.inner.read(body.into(), consistency).await
+    }
+}
+
+/// Gives a new certificate to the `client` with this `name`.
+fn renew(client: &Client, name: &CertifiedName, tls: &TlsIdentity) -> Result<(), ReplicaError> {
+    // Sessions belong to a name.
+    if name != tls.name() {
+        return Err(ReplicaError::Refused(format!("the new certificate is for {}, but this is {name}", tls.name())));
+    }
+    client.renew_tls(tls).map_err(ReplicaError::of_read)
+}
+
+async fn follow_renewals(client: Client, name: CertifiedName, mut renewed: watch::Receiver<TlsIdentity>) {
+    while renewed.changed().await.is_ok() {
+        let tls = renewed.borrow_and_update().clone();
+        if let Err(error) = renew(&client, &name, &tls) {
+            tracing::warn!(%error, "the new certificate is not used");
+        }
     }
 }
