@@ -182,6 +182,8 @@ impl Monitor {
     /// Records the `failure` with which the node has ended, if a restart must not hide it. Returns the thread, which is about to end.
     pub(crate) fn end(self, failure: Option<&Fatal>) -> JoinHandle<()> {
         if let Some(damage) = failure.filter(|failure| failure.is_damage()) {
+            // If the whole directory is gone, a restart without a record would begin anew in an empty one.
+            let _ = create(&self.dir);
             Damage::record(&self.dir, &damage.to_string());
         }
         if let Some(divergence) = failure.filter(|failure| failure.is_divergence()) {
