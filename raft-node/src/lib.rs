@@ -48,6 +48,7 @@
 //! | keep the state in memory, or in a database | [`App`], [`DiskApp`] |
 //! | keep the state in SQLite | the module `sqlite`, with the feature of that name |
 //! | set up a node | [`ReplicaBuilder`], with certificates from [`pki`] |
+//! | run a node as a process, with a configuration file, signals and repair | [`service`] |
 //! | write, read and change the members | [`Replica`], whose [`ReplicaError`] says whether a command took effect |
 //! | serve clients that are not members | [`ReplicaBuilder::serve_clients`], [`Queries`], [`Remote`] |
 //! | follow the changes | [`Changes`] |
@@ -77,6 +78,7 @@ pub mod config;
 pub mod fuzzing;
 pub mod kv;
 pub mod runtime;
+pub mod service;
 pub mod sessions;
 
 pub use raft_core::{LogIndex, NodeId, Role};

@@ -134,7 +134,7 @@ fn etcd_imports_point_one_way() {
 
 #[test]
 fn node_imports_point_one_way() {
-    let layers = ["runtime", "client", "sessions", "kv", "config", "fuzzing", "daemon", "cli"];
+    let layers = ["runtime", "client", "sessions", "kv", "config", "service", "fuzzing", "daemon", "cli"];
     check("raft-node", &layers);
 }
 

@@ -138,6 +138,12 @@ macro_rules! replica_setters {
             self
         }
 
+        /// Changes any settings of the node at once. It is for a program that reads them from a file.
+        pub fn node_settings(mut self, change: impl FnOnce(&mut raft_node_runtime::NodeSettings)) -> Self {
+            change(&mut self.node);
+            self
+        }
+
         /// How long a call tries before it gives up. Default: 30 s.
         pub fn timeout(mut self, timeout: std::time::Duration) -> Self {
             self.replica.set_timeout(timeout);

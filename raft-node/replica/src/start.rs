@@ -112,6 +112,7 @@ impl<A: Replicated> HomeGroup<A> {
         let HomeGroup { settings, opener, shards } = self;
         let mut shared = settings.shared();
         shared.home = shards;
+        shared.bootstrap.clone_from(&node.bootstrap);
         // Where certificates name hosts, only an operator changes an address.
         if !node.tls()?.names_hosts() {
             shared.own_address = node.peers.get(&id).cloned();

@@ -11,6 +11,7 @@
 
 mod access;
 mod client;
+mod describe;
 #[cfg(feature = "program")]
 #[doc(hidden)]
 pub mod drop_in;

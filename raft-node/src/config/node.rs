@@ -7,8 +7,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use raft_core::{Lease, NodeId};
-use raft_net::renewal::Renewal;
-use raft_net::{CongestionControl, TlsError, TlsIdentity};
+use raft_net::CongestionControl;
 use raft_node_api::MemberInfo;
 use raft_node_kv::{KvOptions, MAX_KEY_BYTES, MAX_VALUE_BYTES};
 use raft_node_runtime::cluster::address::{is_same, parse_listen_address, parse_peer_address};
@@ -68,6 +67,8 @@ pub struct NodeConfig {
     pub tls: TlsFiles,
     /// Settings of the protocol.
     pub raft: raft_core::Config,
+    /// Whether `raft` holds for the node. If not, the node keeps the settings of its builder.
+    pub(super) tunes_raft: bool,
     /// Limits for clients.
     pub limits: Limits,
     /// Which clients may do what.
@@ -273,7 +274,7 @@ struct StorageSection {
     scrub_pause_ms: Option<u64>,
 }
 
-#[derive(Default, Deserialize)]
+#[derive(Default, PartialEq, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 struct RaftSection {
     #[serde(deserialize_with = "millis")]
@@ -358,6 +359,31 @@ struct LimitsSection {
     max_reply_bytes_per_connection: Option<usize>,
 }
 
+impl NodeToml {
+    /// The first key that is set although a service has no use for it, and why.
+    fn key_of_the_server(&self) -> Option<(&'static str, &'static str)> {
+        const OF_STORE: &str = "it is for the key-value store of `raft-node serve`";
+        let NodeToml { limits, access, log, metrics, storage, etcd, .. } = self;
+        let keys = [
+            ("access", *access != Access::default(), "the closure of `serve_clients` decides what clients may do"),
+            ("log", *log != LogSettings::default(), "the program sets up its own log"),
+            (
+                "metrics.listen",
+                metrics.listen.is_some() && cfg!(not(feature = "monitoring")),
+                "the program was built without the feature `monitoring`",
+            ),
+            ("etcd", etcd.is_some(), OF_STORE),
+            ("limits.max_value_bytes", limits.max_value_bytes.is_some(), OF_STORE),
+            ("storage.write_buffer_bytes", storage.write_buffer_bytes.is_some(), OF_STORE),
+            ("storage.block_cache_bytes", storage.block_cache_bytes.is_some(), OF_STORE),
+            ("storage.value_cache_bytes", storage.value_cache_bytes.is_some(), OF_STORE),
+            ("storage.history_retention_ms", storage.history_retention_ms.is_some(), OF_STORE),
+            ("storage.quota_bytes", storage.quota_bytes.is_some(), OF_STORE),
+        ];
+        keys.into_iter().find_map(|(key, is_set, why)| is_set.then_some((key, why)))
+    }
+}
+
 impl Content for NodeToml {
     const SECTION: &str = "node";
     const OTHER_SECTION: &str = "nodes";
@@ -395,6 +421,17 @@ impl NodeConfig {
         Self::validate(&source, source.parse(text)?, overrides, |_| false)
     }
 
+    /// Reads the file of a [service](crate::service). It refuses the keys that only the program `raft-node` acts on.
+    pub(crate) fn of_service(path: &Path) -> Result<Self, ConfigError> {
+        let source = Source::of_file(path);
+        let file: NodeToml = source.read()?;
+        if let Some((key, why)) = file.key_of_the_server() {
+            return Err(source.invalid(key, format!("has no effect in this program, so remove it: {why}")));
+        }
+        let tunes_raft = file.raft != RaftSection::default();
+        Ok(NodeConfig { tunes_raft, ..Self::validate(&source, file, Overrides::default(), |_| false)? })
+    }
+
     /// The settings of the program: variables override the file, if there is one, and a file `NEW_CLUSTER` counts.
     #[doc(hidden)]
     pub fn of_program(file: Option<&Path>, variables: Variables, overrides: Overrides) -> Result<Self, ConfigError> {
@@ -412,16 +449,6 @@ impl NodeConfig {
     ) -> Result<Self, ConfigError> {
         let source = Source { file, variables: variables.checked(file)? };
         Self::validate(&source, source.parse(text)?, overrides, has_request)
-    }
-
-    /// Loads the node's certificate.
-    ///
-    /// # Errors
-    /// The files cannot be used, or the certificate is revoked or is not that of this node.
-    pub fn certificate(&self) -> Result<Renewal<TlsIdentity>, TlsError> {
-        let renewal = self.tls.renewal()?;
-        renewal.current().borrow().expect_node(&self.cluster, self.id)?;
-        Ok(renewal)
     }
 
     /// The settings for all connections of this node.
@@ -540,6 +567,7 @@ impl NodeConfig {
             peers,
             tls,
             raft,
+            tunes_raft: true,
             limits,
             access,
             snapshot_bytes_per_second: snapshot.max_bytes_per_second.unwrap_or(0),

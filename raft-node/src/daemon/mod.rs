@@ -10,7 +10,6 @@ pub(crate) mod signals;
 mod systemd;
 
 mod advice;
-mod new_cluster;
 mod schemes;
 pub(crate) mod writable;
 

@@ -10,14 +10,13 @@ use raft_net::TlsIdentity;
 use raft_net::renewal::Renewal;
 use raft_node::config::NodeConfig;
 use raft_node::kv::{KvIdentity, KvStore};
-use raft_node::{Damage, Fatal, GroupOptions, Node};
+use raft_node::{Damage, Fatal, Node};
 use raft_node_cluster::monitoring::Monitoring;
 use raft_node_kv::commands::Phase;
-use raft_node_kv::service::{Bootstrap, KvService, Rules};
+use raft_node_kv::service::{KvService, Rules};
 use raft_node_runtime::NodeSettings;
 use raft_node_runtime::repair::{Repair, Repairs};
 use raft_node_runtime::startup::{Interrupted, Marker, Outcome};
-use raft_storage::Identity;
 use tokio::sync::{oneshot, watch};
 
 use super::application::KvApplication;
@@ -26,7 +25,7 @@ use super::drop_in::InPlaceOfEtcd;
 use super::repair::{self, End};
 use super::services::{self, Services};
 use super::signals::Signals;
-use super::{advice, damage, layout, new_cluster, recovery, secret_peers, start};
+use super::{advice, damage, layout, recovery, secret_peers, start};
 
 /// Runs a node until it is told to stop, fails, or is to start again. `joins` is whether the command line says so.
 pub(crate) async fn run(mut config: NodeConfig, joins: bool, signals: Signals) -> Result<End> {
@@ -115,6 +114,7 @@ async fn serve(config: &NodeConfig, parts: Parts<'_>, Signals { mut stop, reload
     services.start(kv_service.clone(), monitoring.findings().clone(), repair.clone());
     node.spawn(secret_peers::follow(config.clone(), application.clone(), certificates.sender()));
     services.keep_certificates(&node, certificates, reload);
+    let bootstrap = config.bootstrap();
     let mut end = End::Stopped;
     let failure = tokio::select! {
         biased;
@@ -126,7 +126,7 @@ async fn serve(config: &NodeConfig, parts: Parts<'_>, Signals { mut stop, reload
         ended = in_place.watch(&raft, &application, &repair) => ended.err(),
         failure = services.cannot_serve() => Some(failure),
         _ = stop => None,
-        () = new_cluster::requested(config, &raft), if !has_request => {
+        () = bootstrap.requested(&raft), if !has_request => {
             end = End::Restart;
             None
         }
@@ -193,9 +193,8 @@ async fn launch(
         max_value_bytes: config.limits.max_value_bytes,
         quota_bytes: config.quota_bytes,
     };
-    let bootstrap = Bootstrap { initial_members: config.initial_members.clone(), data_dir: config.data_dir.clone() };
     let launched = Node::launch(settings, repair, store, KvService::policy(config.raft.election_timeout)).await?;
-    let kv_service = KvService::new(launched.router(), watched, rules, services.duties.clone(), bootstrap);
+    let kv_service = KvService::new(launched.router(), watched, rules, services.duties.clone(), config.bootstrap());
     let application = Arc::new(services.application(kv_service.clone()));
     let node = monitoring.serve(launched, kv_service.clone(), application.clone()).await;
 
@@ -221,35 +220,12 @@ async fn launch(
 
 /// Describes the node, except for what depends on its store.
 fn node_settings(config: &NodeConfig, tls: watch::Receiver<TlsIdentity>) -> NodeSettings {
-    let settings = config.raft.clone();
-    let tune = move |config: &mut raft_core::Config| {
-        // The seed of the timeouts stays the one that was drawn.
-        let seed = config.seed;
-        // Another node may forward a transaction that is longer than any native command.
-        let max_entry_bytes = settings.max_entry_bytes.max(config.max_entry_bytes);
-        *config = raft_core::Config { seed, max_entry_bytes, ..settings };
-    };
     let mut node = NodeSettings::default();
-    node.identity = Some(Identity::new(&config.cluster, config.id));
-    node.name.clone_from(&config.name);
-    node.data_dir = Some(config.data_dir.clone());
-    node.listen = Some(config.listen);
+    config.describe(&mut node, tls);
     if let Some(drop_in) = &config.drop_in {
         node.listen_at_each.clone_from(&drop_in.peer_listeners);
         node.is_unreachable = drop_in.peer_trust.check().is_err();
     }
-    node.tls = Some(tls.borrow().clone());
-    node.renewed_tls = Some(tls);
-    node.service_limits = config.limits.service;
-    node.peers.clone_from(&config.peers);
-    node.net = config.net_settings();
-    node.storage.engine = config.engine;
-    node.storage.journal.direct_io = config.direct_io;
-    node.storage.rocksdb.direct_io = config.direct_io;
-    node.scrub_rate = config.scrub_bytes_per_second;
-    node.scrub_pause = config.scrub_pause;
-    node.home = GroupOptions::new().join(config.join).snapshot_policy(config.snapshot.clone()).tune(tune);
-    node.timings = config.timings;
     node.advice = advice::of(config);
     node
 }

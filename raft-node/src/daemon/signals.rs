@@ -1,17 +1,10 @@
-//! What signals do to a node.
+//! What signals ask of the server.
 
 use std::sync::Arc;
-use std::thread;
-use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result};
-use rustix::process::{Signal, getpid, kill_process};
-use tokio::runtime;
-use tokio::signal::unix::{SignalKind, signal};
+use raft_node::service::catch_signals;
 use tokio::sync::{Notify, oneshot};
-
-/// A signal that is repeated within this time counts once. `timeout` sends it to the process, and then to its group.
-const ECHO: Duration = Duration::from_millis(250);
 
 /// What signals ask for.
 pub(crate) struct Signals {
@@ -32,76 +25,9 @@ impl Signals {
     }
 }
 
-/// Handles signals from now on. The first SIGTERM, SIGINT or SIGQUIT asks for an orderly end. The second one ends the
-/// process at once, after `last_words`, unless it is an [`ECHO`]. SIGHUP asks for a reload, and those that tools for log
-/// rotation send are ignored.
-///
-/// The second one must work even if the node hangs, so this has a thread of its own.
+/// Handles signals from now on: see [`catch_signals`].
 pub(crate) fn catch(last_words: impl FnOnce(&'static str) + Send + 'static) -> Result<Signals> {
-    let runtime = runtime::Builder::new_current_thread().enable_all().build().context("cannot start tokio")?;
-    let entered = runtime.enter();
-    let caught = |kind: Signal| signal(SignalKind::from_raw(kind.as_raw())).context("cannot catch signals");
-    let (mut terminate, mut interrupt, mut quit) = (caught(Signal::TERM)?, caught(Signal::INT)?, caught(Signal::QUIT)?);
-    let mut hang_up = caught(Signal::HUP)?;
-    // A handler stays when nobody listens. Without SIGXFSZ, a file that outgrows `ulimit -f` is an error with a message.
-    for ignored in [Signal::USR1, Signal::USR2, Signal::XFSZ] {
-        drop(caught(ignored)?);
-    }
-    drop(entered);
-    let ((first, stop), reload) = (oneshot::channel(), Arc::new(Notify::new()));
-    let reloads = reload.clone();
-    let wait = move || {
-        runtime.block_on(async {
-            let mut next = async || loop {
-                tokio::select! {
-                    _ = terminate.recv() => break "SIGTERM",
-                    _ = interrupt.recv() => break "SIGINT",
-                    _ = quit.recv() => break "SIGQUIT",
-                    _ = hang_up.recv() => {
-                        tracing::info!("SIGHUP: reading the certificate's files again; other settings need a restart");
-                        reloads.notify_one();
-                    }
-                }
-            };
-            let signal = next().await;
-            tracing::info!("{signal}: stopping; another signal, after {ECHO:?}, ends the process at once");
-            // An error means that the node is ending already.
-            let _ = first.send(());
-            last_words(second_signal(signal, Instant::now() + ECHO, next).await);
-            // `exit` would clean up, and might wait for whatever hangs.
-            let _ = kill_process(getpid(), Signal::KILL);
-            // The first process of a container does not die of its own SIGKILL.
-            std::process::abort();
-        });
-    };
-    thread::Builder::new().name("raft-signals".into()).spawn(wait)?;
+    let reload = Arc::new(Notify::new());
+    let stop = catch_signals(reload.clone(), last_words).context("cannot catch signals")?;
     Ok(Signals { stop, reload })
-}
-
-/// Waits for the `next` signal that is no [`ECHO`] of the `first`.
-async fn second_signal(
-    first: &str,
-    echoes_until: Instant,
-    mut next: impl AsyncFnMut() -> &'static str,
-) -> &'static str {
-    loop {
-        let signal = next().await;
-        if signal != first || Instant::now() >= echoes_until {
-            return signal;
-        }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[tokio::test]
-    async fn a_signal_that_is_repeated_at_once_counts_once() {
-        for (echoes_for, second) in [(Duration::from_hours(1), "SIGINT"), (Duration::ZERO, "SIGTERM")] {
-            let mut signals = ["SIGTERM", "SIGTERM", "SIGINT"].into_iter();
-            let next = async || signals.next().unwrap();
-            assert_eq!(second_signal("SIGTERM", Instant::now() + echoes_for, next).await, second);
-        }
-    }
 }

@@ -6,7 +6,6 @@
 mod admission;
 mod alarm;
 mod auth;
-mod bootstrap;
 mod budget;
 mod changes;
 mod decoded;
@@ -33,7 +32,6 @@ use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::time::{Duration, SystemTime};
 
 pub use admission::{ALARM, Rules};
-pub use bootstrap::Bootstrap;
 use budget::Budget;
 use bytes::Bytes;
 pub use changes::ServiceChanges;
@@ -49,6 +47,7 @@ use raft_node_runtime::Raft;
 use raft_node_runtime::backups::Backups;
 use raft_node_runtime::cluster::route::{Attempts, LONGEST_PAUSE, Policy, Proposer, Repeat, Router};
 use raft_node_runtime::disk::Disk;
+use raft_node_runtime::server::Bootstrap;
 pub use reads::{Hashed, ListRequest, Listed, Memory};
 use serde::de::DeserializeOwned;
 use tokio::sync::watch;

@@ -194,6 +194,11 @@ impl<A: Application> Clients<A> {
             Request::Member { change, .. } if self.shared.home.is_some() => {
                 self.runtime.spawn(self.clone().change_home(ticket, change));
             }
+            Request::Bootstrap { is_dry_run, .. } if let Some(bootstrap) = self.shared.bootstrap.clone() => {
+                let client = ticket.caller().to_owned();
+                let response = bootstrap.respond(self.router.raft.clone(), client, is_dry_run);
+                ticket.respond_later(response);
+            }
             request => carry_out([(ticket, request)]),
         }
     }
@@ -220,12 +225,12 @@ fn admin_call(request: &Request) -> Option<Admin> {
     match request {
         // The only raw command that a client is admitted with.
         Request::Write { .. } => Some(Admin::Verify),
-        Request::Member { .. } => Some(Admin::ChangeMembers),
+        Request::Member { .. } | Request::Bootstrap { .. } => Some(Admin::ChangeMembers),
         Request::Transfer { .. } => Some(Admin::TransferLeadership),
         Request::Snapshot { .. } => Some(Admin::Snapshot),
         Request::Backup { .. } => Some(Admin::Backup),
-        // A client needs the first two to find the members, and to stay with its cluster.
-        Request::Read { .. } | Request::Status { .. } | Request::Bootstrap { .. } => None,
+        // A client needs these to find the members, and to stay with its cluster.
+        Request::Read { .. } | Request::Status { .. } => None,
     }
 }
 

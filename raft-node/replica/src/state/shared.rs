@@ -9,6 +9,7 @@ use raft_node_api::facts::names::{
     MAP_VERSION, OWN_ADDRESS, REQUIRED_MAP_VERSION, RESTORED_TERM, SHARD_COUNT, STORED_SHARD_COUNT,
 };
 use raft_node_remote::poll::Position;
+use raft_node_runtime::server::Bootstrap;
 
 use super::checksums::Checksums;
 use super::clock::Clock;
@@ -43,6 +44,8 @@ pub(crate) struct Shared {
     pub(crate) readers: Arc<Readers>,
     /// This node's entry among its `peers`, which it tells the others.
     pub(crate) own_address: Option<String>,
+    /// There if an administrator may have this node bootstrap a cluster.
+    pub(crate) bootstrap: Option<Bootstrap>,
     /// The value of [`RESTORED_TERM`], or 0.
     pub(crate) restored_term: AtomicU64,
 }
@@ -65,6 +68,7 @@ impl Shared {
             quick_commands: QuickCommands::default(),
             readers: Readers::new().into(),
             own_address: None,
+            bootstrap: None,
             restored_term: AtomicU64::new(0),
         }
     }

@@ -14,6 +14,7 @@ use tokio::sync::watch;
 use crate::base::advice::Advice;
 use crate::base::error::StartError;
 use crate::node_handle::group_options::GroupOptions;
+use crate::port::bootstrap::Bootstrap;
 use crate::port::limits::ServiceLimits;
 
 /// Default of [`NodeSettings::max_cached_bytes`]: as much as two groups may have.
@@ -62,6 +63,9 @@ pub struct NodeSettings {
     pub scrub_also: Option<ScrubPass>,
     /// The settings of the home group, if the node gets one.
     pub home: GroupOptions,
+    /// There if the node takes an administrator's request to bootstrap. Its program must then start it again when that
+    /// [comes](Bootstrap::requested).
+    pub bootstrap: Option<Bootstrap>,
     /// Whether groups can be opened beside the home group. They need limits that they share.
     pub has_other_groups: bool,
     /// The memory for the newest entries of all groups together, on a node that has other groups.
@@ -96,6 +100,7 @@ impl Default for NodeSettings {
             scrub_pause: Duration::ZERO,
             scrub_also: None,
             home: GroupOptions::new(),
+            bootstrap: None,
             has_other_groups: false,
             max_cached_bytes: MAX_CACHED_BYTES,
             applier_threads: 1,

@@ -14,6 +14,7 @@ mod sink;
 mod audited;
 
 mod administer;
+pub(crate) mod bootstrap;
 
 pub(crate) mod ticket;
 

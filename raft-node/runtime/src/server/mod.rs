@@ -9,6 +9,7 @@ pub(crate) mod status_only;
 
 pub use service::{Admission, Counters, Service};
 
+pub use crate::port::bootstrap::Bootstrap;
 pub use crate::port::limits::ServiceLimits;
 pub use crate::port::service::{GroupService, without_shards};
 pub use crate::port::status::ServiceStatus;

@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result, bail, ensure};
 use raft_net::durable;
-use raft_node_kv::service::Bootstrap;
+use raft_node_runtime::server::Bootstrap;
 use serde_json::{Value, json};
 
 use crate::cli::templates::{CLIENT, Templates};

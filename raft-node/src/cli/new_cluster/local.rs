@@ -5,7 +5,7 @@ use std::path::Path;
 use anyhow::{Context as _, Result, ensure};
 use raft_core::LogIndex;
 use raft_node::config::NodeConfig;
-use raft_node_kv::service::Bootstrap;
+use raft_node_runtime::server::Bootstrap;
 use raft_node_runtime::startup::{LogState, Marker, Stored};
 use serde_json::json;
 
