@@ -149,6 +149,11 @@ struct LibraryPage;
 #[doc = include_str!("../../docs/state-machines.md")]
 struct StateMachinesPage;
 
+/// Compiles the example of `docs/service.md`.
+#[cfg(doctest)]
+#[doc = include_str!("../../docs/service.md")]
+struct ServicePage;
+
 /// Compiles and runs the example of the README.
 #[cfg(doctest)]
 #[doc = include_str!("../../README.md")]

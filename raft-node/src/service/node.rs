@@ -25,7 +25,7 @@ use crate::config::NodeConfig;
 ///
 /// - A node without data waits for `raft-node new-cluster`, or to be added, unless the file has `join = false`.
 /// - The certificate and the CRL are read again when their files are replaced, and at SIGHUP.
-/// - A node whose files are corrupt is [repaired](crate::Replica::start_with_repair), unless the file has `repair = false`.
+/// - A node whose log is corrupt is [repaired](crate::Replica::start_with_repair), unless the file has `repair = false`.
 ///
 /// # Errors
 /// The node cannot start, or has failed and cannot be repaired.

@@ -1,7 +1,8 @@
 //! Finding, copying and corrupting the files of a node.
 
 use std::collections::BTreeMap;
-use std::fs;
+use std::fs::{self, File};
+use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
@@ -44,6 +45,17 @@ pub fn flip_a_bit(file: &Path, at: impl FnOnce(usize) -> usize) {
     let at = at(bytes.len());
     bytes[at] ^= 4;
     fs::write(file, bytes).expect("writable");
+}
+
+/// Flips a bit within `value`, in place, in the file of `dir` with this `part` in its name that has it.
+pub fn flip_within(dir: &Path, part: &str, value: &[u8]) {
+    let find = |path: PathBuf| Some((fs::read(&path).ok()?.windows(16).position(|it| it == &value[..16])?, path));
+    let (at, path) = named(dir, part).into_iter().find_map(find).expect("a file has it");
+    File::options()
+        .write(true)
+        .open(path)
+        .and_then(|file| file.write_all_at(&[value[0] ^ 4], at as u64))
+        .expect("writable");
 }
 
 /// Copies a file or a directory, with its times and permissions.

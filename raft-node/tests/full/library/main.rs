@@ -2,5 +2,7 @@
 
 mod bank;
 mod replica_commands;
+#[cfg(feature = "sqlite")]
+mod service;
 mod shards;
 mod shards_admin;

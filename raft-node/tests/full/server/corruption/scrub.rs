@@ -1,11 +1,10 @@
 //! The scrub finds damage in files that nobody reads, and finds none in files that come and go.
 
-use std::fs::{self, File};
-use std::os::unix::fs::FileExt as _;
-use std::path::{Path, PathBuf};
+use std::fs;
+use std::path::Path;
 
 use raft_core::NodeId;
-use testkit::files::{largest, named, noise};
+use testkit::files::{flip_within, largest, noise};
 use testkit::{Cluster, has_status, rounds};
 
 use super::stops_for_good;
@@ -27,24 +26,17 @@ async fn passes(cluster: &Cluster, id: NodeId) {
     .await;
 }
 
-/// Flips a bit within `value`, in place, in the file of `dir` with this `part` in its name that has it.
-fn flip(dir: &Path, part: &str, value: &[u8]) {
-    let find = |path: PathBuf| Some((fs::read(&path).ok()?.windows(16).position(|it| it == &value[..16])?, path));
-    let (at, path) = named(dir, part).into_iter().find_map(find).expect("a file has it");
-    File::options().write(true).open(path).unwrap().write_all_at(&[value[0] ^ 4], at as u64).unwrap();
-}
-
 #[tokio::test]
 async fn damage_in_log_store_and_snapshot_is_found_without_a_request() {
     type Harm = fn(&Path, &[u8]);
     // Node 2 has a journal.
     let cases: [(u64, usize, &str, Harm); 6] = [
-        (1, 3000, "is not what was written", |data, value| flip(&data.join("log"), ".log", value)),
-        (2, 3000, "fails its checksum", |data, value| flip(&data.join("log"), ".journal", value)),
-        (1, 3000, "Corruption", |data, value| flip(&data.join("kv"), ".sst", value)),
-        (1, 9000, "Corruption", |data, value| flip(&data.join("kv"), ".blob", value)),
+        (1, 3000, "is not what was written", |data, value| flip_within(&data.join("log"), ".log", value)),
+        (2, 3000, "fails its checksum", |data, value| flip_within(&data.join("log"), ".journal", value)),
+        (1, 3000, "Corruption", |data, value| flip_within(&data.join("kv"), ".sst", value)),
+        (1, 9000, "Corruption", |data, value| flip_within(&data.join("kv"), ".blob", value)),
         (1, 3000, "missing", |data, _| fs::remove_file(largest(&data.join("kv"), "MANIFEST")).unwrap()),
-        (1, 3000, "not a whole snapshot", |data, value| flip(&data.join("snapshots"), "snapshot-", value)),
+        (1, 3000, "not a whole snapshot", |data, value| flip_within(&data.join("snapshots"), "snapshot-", value)),
     ];
     for (id, length, cause, harm) in cases {
         let (id, value) = (NodeId(id), noise(length));
