@@ -78,13 +78,19 @@ async fn switch_on(router: &Router, shared: &Shared) {
 async fn try_to_switch_on(router: &Router, shared: &Shared) -> Result<(), String> {
     let members = settled(router.begin(Repeat::Harmless)).await.map_err(|error| error.to_string())?.membership;
     let ask = async |member| match status_of(router, shared, &members, member).await {
-        Ok(status) if Facts::of(&status).uses_time => None,
-        Ok(_) => Some(format!("node {member} runs a program that does not use it")),
-        Err(why) => Some(format!("node {member} does not answer ({why})")),
+        Ok(status) if Facts::of(&status).uses_time => Ok(Facts::of(&status).app_version.unwrap_or(0)),
+        Ok(_) => Err(format!("node {member} runs a program that does not use it")),
+        Err(why) => Err(format!("node {member} does not answer ({why})")),
     };
-    let lacking: Vec<String> = join_all(members.members().into_iter().map(ask)).await.into_iter().flatten().collect();
+    let versions = join_all(members.members().into_iter().map(ask)).await;
+    let lacking: Vec<String> = versions.iter().filter_map(|version| version.clone().err()).collect();
     if !lacking.is_empty() {
         return Err(format!("all members must use it, but {}", lacking.join(", and ")));
+    }
+    // The program that has brought the time may keep its deadlines in a table of its newest migration.
+    let oldest = versions.into_iter().flatten().min().unwrap_or(0);
+    if shared.migrates && shared.events.required_version() < oldest {
+        return Err(format!("the migration to version {oldest} comes first"));
     }
     tick(&router.raft, &shared.clock).await.map_err(|_| "the leader has not switched it on yet".to_owned())
 }

@@ -6,8 +6,8 @@ use raft_node_replica::sqlite::{Connection, SqlApp, SqlQueries, Sqlite, Transact
 use raft_node_replica::testing::{TestCluster, check_disk_app};
 use raft_node_replica::{NodeId, OnDisk, Replica, ReplicaBuilder};
 use serde::{Deserialize, Serialize};
-use testkit::Site;
 use testkit::apps::{assert_refused, sees};
+use testkit::{Site, eventually};
 
 const VOTERS: [u64; 3] = [1, 2, 3];
 /// The second depends on the rows that it meets, so it must have the same place in the log on every node.
@@ -170,17 +170,18 @@ async fn a_remote_is_told_of_a_failed_query_and_of_a_rolled_back_command_which_i
     cluster.verify().await.unwrap();
 }
 
-/// A command takes the lock with its name, for 100 ms.
-struct Locks;
+/// Follows version 1 of `Names`. A command takes the lock with its name, for 100 ms.
+struct Locks<const USES_TIME: bool = true>;
 
-impl SqlApp for Locks {
+impl<const USES_TIME: bool> SqlApp for Locks<USES_TIME> {
     type Command = String;
     type Reply = ();
-    const MIGRATIONS: &[&str] = &["CREATE TABLE locks (name TEXT PRIMARY KEY, until INTEGER NOT NULL)"];
-    const USES_TIME: bool = true;
+    const MIGRATIONS: &[&str] = &[MIGRATIONS[0], "CREATE TABLE locks (name TEXT PRIMARY KEY, until INTEGER NOT NULL)"];
+    const USES_TIME: bool = USES_TIME;
 
     fn apply(tx: &Transaction, name: String) -> rusqlite::Result<()> {
-        tx.execute("INSERT INTO locks VALUES (?, ? + 100)", (name, millis(tx.now()?))).map(drop)
+        let now = if USES_TIME { tx.now()? } else { Duration::ZERO };
+        tx.execute("INSERT INTO locks VALUES (?, ? + 100)", (name, millis(now))).map(drop)
     }
 
     fn advance_time(tx: &Transaction, now: Duration) -> rusqlite::Result<()> {
@@ -192,7 +193,7 @@ impl SqlApp for Locks {
         Ok(until.map(|until| Duration::from_millis(until as u64)))
     }
 
-    fn deadline_events(db: &Connection, now: Duration) -> rusqlite::Result<Vec<impl Serialize + use<>>> {
+    fn deadline_events(db: &Connection, now: Duration) -> rusqlite::Result<Vec<impl Serialize + use<USES_TIME>>> {
         let mut due = db.prepare_cached("SELECT name FROM locks WHERE until <= ? ORDER BY name")?;
         due.query_map([millis(now)], |row| row.get::<_, String>(0))?.collect()
     }
@@ -211,5 +212,17 @@ async fn a_deadline_passes_without_a_command_and_has_its_events() {
     node.submit("door".into()).await.unwrap();
     while changes.next().await.unwrap().events::<String>().unwrap() != ["door"] {}
     assert_eq!(node.query(|db| count(db, "locks")).await, Ok(0));
+    node.shutdown().await.unwrap();
+}
+
+#[tokio::test]
+async fn an_upgrade_can_bring_the_time_together_with_the_table_of_its_deadlines() {
+    let site = Site::for_one();
+    let node = builder::<1>(&site, 1, &[1]).start().await.unwrap();
+    assert_eq!(node.query(schema_version).await, Ok(1));
+    node.shutdown().await.unwrap();
+    let node = site.place(Replica::sqlite::<Locks>(), 1, &[1]).start().await.unwrap();
+    node.submit("door".into()).await.unwrap();
+    eventually("the lock expires", async || node.query(|db| count(db, "locks")).await == Ok(0)).await;
     node.shutdown().await.unwrap();
 }
