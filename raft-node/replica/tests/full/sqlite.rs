@@ -6,7 +6,7 @@ use raft_node_replica::sqlite::{Connection, SqlApp, SqlQueries, Sqlite, Transact
 use raft_node_replica::testing::{TestCluster, check_disk_app};
 use raft_node_replica::{NodeId, OnDisk, Replica, ReplicaBuilder};
 use serde::{Deserialize, Serialize};
-use testkit::apps::{assert_refused, sees};
+use testkit::apps::{assert_refused, http_get, sees};
 use testkit::{Site, eventually};
 
 const VOTERS: [u64; 3] = [1, 2, 3];
@@ -224,5 +224,18 @@ async fn an_upgrade_can_bring_the_time_together_with_the_table_of_its_deadlines(
     let node = site.place(Replica::sqlite::<Locks>(), 1, &[1]).start().await.unwrap();
     node.submit("door".into()).await.unwrap();
     eventually("the lock expires", async || node.query(|db| count(db, "locks")).await == Ok(0)).await;
+    node.shutdown().await.unwrap();
+}
+
+#[tokio::test]
+async fn a_deadline_without_the_time_is_noticed_in_the_table_of_a_later_migration() {
+    let site = Site::for_one();
+    let node = builder::<1>(&site, 1, &[1]).start().await.unwrap();
+    assert_eq!(node.query(schema_version).await, Ok(1));
+    node.shutdown().await.unwrap();
+    let metrics = testkit::free_address();
+    let node = site.place(Replica::sqlite::<Locks<false>>(), 1, &[1]).metrics(metrics).start().await.unwrap();
+    node.submit("door".into()).await.unwrap();
+    eventually("the probe fails", async || http_get(metrics, "/health").await.contains("USES_TIME")).await;
     node.shutdown().await.unwrap();
 }
