@@ -98,6 +98,7 @@ impl<A: Replicated> ReplicaSettings<A> {
     pub(crate) fn shared(&self) -> Shared {
         let mut shared = Shared::new(A::VERSION, A::USES_TIME);
         shared.migrates = A::MIGRATES;
+        shared.starts_without_schema = A::STARTS_WITHOUT_SCHEMA;
         shared.shard_count = self.shard_count;
         shared.ignored_deadline = self.ignored_deadline.clone();
         shared.checksums.set_mode(Mode::Replaying);

@@ -74,9 +74,11 @@ pub trait DiskApp: Send + 'static {
     /// Whether a new [version](Self::VERSION) changes the stored state, by [`migrate`](Self::migrate).
     ///
     /// The cluster then requires a version as soon as all members have it, without waiting for a command that needs it.
-    /// Version 0 is the state before the first migration, and reads wait until the cluster has left it. For that first step,
-    /// only the members that answer count.
     const MIGRATES: bool = false;
+
+    /// Whether an application that [migrates](Self::MIGRATES) has no tables at version 0. Reads then wait for the first
+    /// migration, for which only the members that answer count. Never set it for a cluster that has run at version 0.
+    const STARTS_WITHOUT_SCHEMA: bool = false;
 
     /// Brings the state to `version`, within the transaction. Every node calls this at the same index: where the log begins
     /// to require that version. Versions may be skipped. The rules of [`apply`](Self::apply) hold.

@@ -36,6 +36,7 @@ pub trait Application: Sized + Send + Sync + 'static {
     const IS_ON_DISK: bool;
     const USES_TIME: bool;
     const MIGRATES: bool = false;
+    const STARTS_WITHOUT_SCHEMA: bool = false;
 
     fn needs(command: &Self::Command) -> u32;
     fn needs_time(command: &Self::Command) -> bool;
@@ -162,6 +163,7 @@ impl<D: DiskApp> Application for OnDisk<D> {
     const IS_ON_DISK: bool = true;
     const USES_TIME: bool = D::USES_TIME;
     const MIGRATES: bool = D::MIGRATES;
+    const STARTS_WITHOUT_SCHEMA: bool = D::MIGRATES && D::STARTS_WITHOUT_SCHEMA;
 
     fn needs(command: &D::Command) -> u32 {
         D::needs(command)

@@ -115,6 +115,7 @@ impl<A: SqlApp> DiskApp for Sqlite<A> {
 
     const VERSION: u32 = A::MIGRATIONS.len() as u32;
     const MIGRATES: bool = true;
+    const STARTS_WITHOUT_SCHEMA: bool = true;
     const USES_TIME: bool = A::USES_TIME;
 
     fn needs(command: &A::Command) -> u32 {

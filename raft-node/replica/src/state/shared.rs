@@ -26,6 +26,8 @@ pub(crate) struct Shared {
     version: u32,
     /// See [`DiskApp::MIGRATES`](crate::DiskApp::MIGRATES).
     pub(crate) migrates: bool,
+    /// See [`DiskApp::STARTS_WITHOUT_SCHEMA`](crate::DiskApp::STARTS_WITHOUT_SCHEMA).
+    pub(crate) starts_without_schema: bool,
     /// Only in the home group of a node with shards.
     pub(crate) home: Option<Home>,
     /// Only in the copy of a shard: where it notes what it requires, for the status of its node.
@@ -55,6 +57,7 @@ impl Shared {
         Shared {
             version,
             migrates: false,
+            starts_without_schema: false,
             home: None,
             required_on_node: None,
             shard_count: None,
@@ -73,9 +76,9 @@ impl Shared {
         }
     }
 
-    /// Whether the application migrates, and has not had its first migration. Its state cannot be read yet.
+    /// Whether the application has no tables yet, so that its state cannot be read.
     pub(crate) fn awaits_first_migration(&self) -> bool {
-        self.migrates && self.version > 0 && self.events.required_version() == 0
+        self.starts_without_schema && self.version > 0 && self.events.required_version() == 0
     }
 
     /// Waits, without a timeout, for the [first migration](Self::awaits_first_migration).
