@@ -35,13 +35,27 @@ pub(super) enum Error {
     Corrupt(String),
 }
 
+/// How SQLite's messages begin for errors that a command's values cause, and that have no code of their own. Any other message
+/// with the generic code may be about the schema.
+const ERRORS_OF_VALUES: [&str; 10] = [
+    "malformed JSON",
+    "bad JSON path",
+    "JSON ",
+    "json_object() labels",
+    "integer overflow",
+    "LIKE or GLOB pattern too complex",
+    "ESCAPE expression",
+    "fts5: ",
+    "unterminated string",
+    "unknown special query",
+];
+
 /// What an error depends on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Cause {
     /// The command and the rows, as with a constraint. Every node meets the error.
     Data,
-    /// Perhaps the program's SQL, as with a missing column. Every node with this program meets the error. SQLite has the
-    /// same code for some errors of the data, such as malformed JSON.
+    /// Perhaps the program's SQL, as with a missing column. Every node with this program meets the error.
     Statement,
     /// This node, as with a full disk. That is also the guess for a code that is not known.
     Node,
@@ -52,10 +66,14 @@ impl Error {
         use rusqlite::Error as Sql;
         match self {
             Error::Forbidden(_) => Cause::Data,
-            Error::Sql(Sql::SqliteFailure(error, _)) => match error.code {
+            Error::Sql(Sql::SqliteFailure(error, message)) => match error.code {
                 ErrorCode::ConstraintViolation | ErrorCode::TooBig | ErrorCode::TypeMismatch => Cause::Data,
                 ErrorCode::AuthorizationForStatementDenied | ErrorCode::ParameterOutOfRange => Cause::Statement,
-                _ if i32::from(error.extended_code) & 0xff == rusqlite::ffi::SQLITE_ERROR => Cause::Statement,
+                _ if i32::from(error.extended_code) & 0xff == rusqlite::ffi::SQLITE_ERROR => {
+                    let message = message.as_deref().unwrap_or_default();
+                    let is_of_values = ERRORS_OF_VALUES.iter().any(|start| message.starts_with(start));
+                    if is_of_values { Cause::Data } else { Cause::Statement }
+                }
                 _ => Cause::Node,
             },
             Error::Sql(

@@ -235,6 +235,27 @@ fn a_full_disk_and_a_statement_that_is_ahead_of_the_schema_stop_the_node() {
 }
 
 #[test]
+fn a_bad_value_stops_no_node_that_has_a_pending_migration() {
+    let (_dir, mut db) = new::<New>(1);
+    apply(&mut db, "INSERT INTO words VALUES ('one')").unwrap();
+    for script in [
+        "SELECT json('{')",
+        "SELECT json_extract('{}', 'x')",
+        "SELECT json_array(x'ff00')",
+        "SELECT json_object(1, 2)",
+        "SELECT abs(-9223372036854775807 - 1)",
+        "SELECT 'a' LIKE hex(zeroblob(50000))",
+        "SELECT 'a' LIKE 'a' ESCAPE 'too long'",
+        "SELECT text FROM words('AND')",
+        "SELECT text FROM words('\"')",
+        "SELECT text FROM words('*x')",
+    ] {
+        let error = apply(&mut db, script).expect_err(script);
+        assert!(error.is::<Rejected>(), "{script}: {error}");
+    }
+}
+
+#[test]
 fn a_migration_keeps_the_rows_that_refer_to_a_rebuilt_table() {
     let (dir, mut db) = new::<Old>(1);
     apply(&mut db, "INSERT INTO t (v) VALUES ('a'); INSERT INTO child VALUES (1)").unwrap();
