@@ -24,8 +24,13 @@ pub(super) const BUSY_TIMEOUT: Duration = Duration::from_mins(1);
 /// Instructions of a query between two looks at the clock.
 const STEPS_PER_CHECK: i32 = 10_000;
 
+/// No command that keeps the rules inserts enough rows to get from here to SQLite's own limit.
+const LARGEST_ROWID: i64 = i64::MAX - (1 << 32);
+
 /// They describe the schema, or SQLite runs them by itself, for `ALTER TABLE` and for virtual tables.
-const ALLOWED_PRAGMAS: [&str; 8] = [
+const ALLOWED_PRAGMAS: [&str; 10] = [
+    "table_list",
+    "index_xinfo",
     "table_info",
     "table_xinfo",
     "index_list",
@@ -146,8 +151,8 @@ impl Guarded {
         self.db.commit_hook(Some(move || watch.lock().is_lent))?;
         let watch = self.watch.clone();
         self.db.update_hook(Some(move |_, _: &str, _: &str, rowid| {
-            if rowid == i64::MAX {
-                watch.lock().violation = Some("the largest rowid, after which new rows get random ones,");
+            if rowid > LARGEST_ROWID {
+                watch.lock().violation = Some("a rowid near the largest, beyond which new rows get random ones,");
             }
         }))?;
         // This also turns the automatic checkpoints off.

@@ -88,7 +88,8 @@ fn migrate_once(writer: &Guarded, version: u32, sql: &str) -> Result<(), Error> 
         return Err(Error::ForeignKey(table));
     }
     let schema: String =
-        db.query_one("SELECT upper(group_concat(sql, ';')) FROM sqlite_schema", [], |row| row.get(0))?;
+        db.query_one("SELECT upper(group_concat(sql, char(10) || ';')) FROM sqlite_schema", [], |row| row.get(0))?;
+    let schema = without_comments_and_quotes(&schema);
     let words: Vec<_> =
         schema.split(|c: char| c.is_whitespace() || "(),;".contains(c)).filter(|word| !word.is_empty()).collect();
     if let Some((_, what)) =
@@ -98,6 +99,29 @@ fn migrate_once(writer: &Guarded, version: u32, sql: &str) -> Result<(), Error> 
     }
     db.execute("INSERT INTO raft_migrations VALUES (?, ?)", (version, sql))?;
     Ok(())
+}
+
+/// Replaces each comment by a space, and each string and quoted name by a placeholder.
+fn without_comments_and_quotes(mut sql: &str) -> String {
+    const SPANS: [(&str, &str, &str); 6] = [
+        ("--", "\n", " "),
+        ("/*", "*/", " "),
+        ("'", "'", " ? "),
+        ("\"", "\"", " ? "),
+        ("`", "`", " ? "),
+        ("[", "]", " ? "),
+    ];
+    let mut code = String::new();
+    while let Some(first) = sql.chars().next() {
+        if let Some((open, close, replacement)) = SPANS.iter().find(|(open, ..)| sql.starts_with(open)) {
+            sql = sql[open.len()..].split_once(close).map_or("", |(_, rest)| rest);
+            code.push_str(replacement);
+        } else {
+            sql = &sql[first.len_utf8()..];
+            code.push(first);
+        }
+    }
+    code
 }
 
 /// Sets `last_insert_rowid()` to 0 and `changes()` to 1, so that they tell the application nothing of what the connection has

@@ -203,6 +203,7 @@ fn what_would_break_the_layer_or_differ_between_nodes_is_rejected() {
         "SELECT timediff('2024-01-01', 'now')",
         "SELECT datetime(0, 'unixepoch', 'localtime')",
         "INSERT INTO t (id) VALUES (9223372036854775807)",
+        "INSERT INTO t (id) VALUES (9223372036854775806)",
     ] {
         let error = apply(&mut db, &format!("ignoring errors: INSERT INTO t (v) VALUES (1); {forbidden}"))
             .expect_err(forbidden);
@@ -291,6 +292,7 @@ fn a_migration_must_not_let_a_command_fail_its_whole_batch() {
         "CREATE TABLE x (v REFERENCES t DEFERRABLE initially\ndeferred)",
         "CREATE TABLE x (v UNIQUE ON CONFLICT ROLLBACK)",
         "CREATE TRIGGER x BEFORE INSERT ON t BEGIN SELECT RAISE(ROLLBACK, 'no'); END",
+        "CREATE TRIGGER x BEFORE INSERT ON t BEGIN SELECT RAISE(/* it's all */ ROLLBACK, 'no'); END",
         "INSERT INTO child VALUES (99)",
         "COMMIT",
     ] {
@@ -302,6 +304,15 @@ fn a_migration_must_not_let_a_command_fail_its_whole_batch() {
         };
         assert_matches!(*source, Error::Forbidden(_) | Error::ForeignKey(_), "{sql}");
     }
+}
+
+#[test]
+fn a_comment_or_a_string_in_a_migration_may_have_any_words() {
+    let (_dir, db) = new::<Old>(1);
+    let writer = db.database().connect(Access::Write).unwrap();
+    writer.run("BEGIN").unwrap();
+    let sql = "CREATE TABLE x (v DEFAULT 'commit or rollback it' -- initially deferred\n)";
+    schema::migrate(&writer, &[FIRST, sql]).unwrap();
 }
 
 #[test]
