@@ -111,7 +111,7 @@ impl Lineage {
         let (history, change) = match self.ancestors.last() {
             _ if last.index > self.start => (present.id, last),
             None => (present.id, LogId::ZERO),
-            Some(&(id, change)) if id != present.id && is_exact(change) => (id, change),
+            Some(&(id, change)) if is_exact(change) => (id, change),
             Some(_) => (present.id, bound(self.start)),
         };
         Cursor { shard: present.shard, cluster: present.cluster, origin: self.origin(present), history, change }
@@ -134,9 +134,7 @@ impl Lineage {
             return Verdict::After(cursor.change);
         }
         let Some(place) = self.ancestors.iter().position(|(id, _)| *id == cursor.history) else {
-            // A start that finishes an interrupted recovery knows only the new UUID, and gives it to the former history, too.
-            let is_partial = self.is_partial || self.ancestors.iter().any(|(id, _)| *id == present.id);
-            return match (is_partial, is_related) {
+            return match (self.is_partial, is_related) {
                 (false, false) => Verdict::Foreign,
                 (false, true) if is_exact(cursor.change) => Verdict::Gap(GapCause::Undone),
                 _ => Verdict::Gap(GapCause::Unknown),
@@ -240,8 +238,7 @@ mod tests {
         for (case, state) in [
             ("a backup of 0.4.0", Lineage::unknown(START)),
             ("a backup of data of 0.4.0", Lineage::unknown(LogIndex(10)).restored(Some(a), START)),
-            ("a history without a name", backup.clone().restored(None, START)),
-            ("an interrupted recovery", backup.clone().restored(Some(b), START)),
+            ("an interrupted recovery, whose history has no name", backup.clone().restored(None, START)),
             ("too many restores", often),
         ] {
             assert_eq!(state.judge(b, cursor(&backup, a)), Gap(Unknown), "{case}");

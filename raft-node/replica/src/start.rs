@@ -11,6 +11,7 @@ use raft_node_cluster::monitoring::Monitoring;
 use raft_node_remote::lineage::History;
 use raft_node_runtime::layout::Layout;
 use raft_node_runtime::repair::{Cause, Repair, Repairs};
+use raft_node_runtime::startup::{self, Stored};
 use raft_node_runtime::{Backup, Builder, EmptyNode, Node, NodeSettings, StartError, Survivor, founding};
 use raft_storage::Identity;
 
@@ -196,7 +197,9 @@ fn history_of(stated: Stated) -> Option<History> {
 
 /// Names the history of a node that does not run yet. If the file cannot be read, a later step reports that.
 fn name_as_stored(shared: &Shared, data_dir: &Path) {
-    let history = founding::stored(data_dir).ok().and_then(history_of);
+    // An interrupted recovery may have replaced the UUID under which the changes were made.
+    let is_recovering = Stored::read(data_dir).has(startup::Marker::Recovering);
+    let history = founding::stored(data_dir).ok().and_then(history_of).filter(|_| !is_recovering);
     shared.feed.name_with(move || history);
 }
 

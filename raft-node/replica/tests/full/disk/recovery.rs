@@ -99,7 +99,9 @@ async fn a_start_finishes_a_recovery_that_has_failed_and_loses_nothing() {
     let place = |id| site.place(on_disk(&Arc::default()), id, &[1, 2]);
     let dir = site.data_dir(NodeId(1));
     let (one, two) = (place(1).start().await.unwrap(), place(2).start().await.unwrap());
+    let mut changes = one.changes();
     let (known, _) = one.submit_with_index(5).await.unwrap();
+    let cursor = changes.next().await.unwrap().cursor;
     one.shutdown().await.unwrap();
     two.shutdown().await.unwrap();
 
@@ -129,6 +131,7 @@ async fn a_start_finishes_a_recovery_that_has_failed_and_loses_nothing() {
     let lost = LogIndex(known.0 + 100);
     assert!(one.submit_with_index(1).await.unwrap().0 > lost);
     assert_matches!(one.changes_after(lost).next().await, Err(ReplicaError::Missed { .. }));
+    assert_matches!(one.changes_from(cursor).next().await, Err(ReplicaError::Missed { .. }), "it is not foreign");
     one.shutdown().await.unwrap();
 }
 
