@@ -113,7 +113,8 @@ async fn fetch(router: &Router, feed: &Feed, peer: NodeId) -> Option<()> {
     while through < end {
         let page = page_after(router, peer, through).await?;
         if page.through <= through {
-            (progressed_at.elapsed() < PEER_TIMEOUT).then_some(())?;
+            // An empty copy, as on a node that is being repaired, is not worth the wait.
+            (page.through > LogIndex::ZERO && progressed_at.elapsed() < PEER_TIMEOUT).then_some(())?;
             sleep(LONGEST_PAUSE).await;
             continue;
         }

@@ -109,7 +109,9 @@ pub(crate) async fn add(
             Err(ReplicaError::Unavailable(why)) => {
                 let status = newcomer.status().await;
                 let facts = status.as_ref().map_or_default(Facts::of);
-                let is_at_work = facts.is_restoring || facts.changes_through == Some(LogIndex::ZERO);
+                // A node that has applied nothing has no changes either, and may never get any.
+                let has_applied = status.as_ref().is_ok_and(|status| status.applied_index > 0);
+                let is_at_work = facts.is_restoring || has_applied && facts.changes_through == Some(LogIndex::ZERO);
                 let commit = router.raft.status().await.map_err(|_| ReplicaError::Stopped)?.commit_index;
                 let now = status.map_or(best, |status| CatchUp::of(&status, own.commit_index.0, commit.0));
                 if !best.improve(now) && !is_at_work {
