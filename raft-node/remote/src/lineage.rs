@@ -53,6 +53,8 @@ pub enum Verdict {
     After(LogId),
     /// The reader's state is none that the present history has had.
     Gap(GapCause),
+    /// The cursor has only an index, which may be of any history.
+    Unnamed,
     /// The cursor is from another shard, or from a cluster that this state does not descend from.
     Foreign,
 }
@@ -120,7 +122,7 @@ impl Lineage {
     /// What a reader with this `cursor` has, compared to the `present` history.
     pub fn judge(&self, present: History, cursor: Cursor) -> Verdict {
         if !cursor.is_named() {
-            return Verdict::Gap(GapCause::Unknown);
+            return Verdict::Unnamed;
         }
         if cursor.shard != present.shard {
             return Verdict::Foreign;
@@ -162,7 +164,7 @@ impl Lineage {
 #[cfg(test)]
 mod tests {
     use super::GapCause::{NotKept, Undone, Unknown};
-    use super::Verdict::{After, Foreign, Gap};
+    use super::Verdict::{After, Foreign, Gap, Unnamed};
     use super::*;
 
     /// All restores go on at this index, as with a clock that stands still.
@@ -199,7 +201,7 @@ mod tests {
             ("another cluster", &new, other, in_a(2, 10), Foreign),
             ("another cluster, before its first change", &new, other, cursor(&new, a), Foreign),
             ("another shard", &new, History { shard: Some(ShardId(0)), ..a }, in_a(2, 10), Foreign),
-            ("no name", &new, a, Cursor::unnamed(LogIndex(10)), Gap(Unknown)),
+            ("no name", &new, a, Cursor::unnamed(LogIndex(10)), Unnamed),
             ("at the backup", &written, b, in_a(2, 10), exact),
             ("before the backup", &written, b, in_a(2, 9), Gap(NotKept)),
             ("before the first change", &written, b, cursor(&new, a), Gap(NotKept)),

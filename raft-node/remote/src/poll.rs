@@ -6,7 +6,7 @@
 //! ```
 //!
 //! A client of version 0.4.0 leaves out the last field, and gets a `Found` that it knows. A node of that version skips the
-//! field, and goes by the index. It declines `WATCH_CURSOR`, which a reader uses whose cursor must be checked.
+//! field, and goes by the index. It refuses `WATCH_CURSOR`, which a reader uses whose cursor must be checked.
 
 use std::time::Duration;
 

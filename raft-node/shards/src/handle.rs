@@ -92,8 +92,8 @@ impl<A: Replicated> Shards<A> {
     }
 
     /// Waits until this node has the newest map, and has opened its copies. If it
-    /// [keeps changes](crate::ShardsBuilder::keep_changes), the copies have also caught up, and have fetched the changes that the
-    /// others keep. Other calls do not need this, but a rolling restart does, before it stops the next node.
+    /// [keeps changes](crate::ShardsBuilder::keep_changes), the copies have also fetched the changes that the others keep. A copy
+    /// first waits until it has caught up, for up to the timeout. Other calls do not need this, but a rolling restart does, before it stops the next node.
     ///
     /// # Errors
     /// [`ReplicaError::Unavailable`] after the timeout, or [`ReplicaError::Stopped`].

@@ -50,6 +50,8 @@ impl Kept {
                 }
             }
             Verdict::Gap(cause) => Start::Gap(lineage.start(), cause),
+            // If the index is of this history, the reader must not get the changes up to there again.
+            Verdict::Unnamed => Start::Gap(position.index.min(*through).max(lineage.start()), GapCause::Unknown),
             Verdict::Foreign => Start::Foreign,
         })
     }

@@ -156,3 +156,15 @@ fn a_cursor_of_an_entry_that_the_log_does_not_have_is_undone() {
         assert_eq!(next(&feed, from(lost)), Some(Err((Undone, 3))), "{lost}");
     }
 }
+
+#[test]
+fn a_cursor_without_a_name_brings_no_change_twice() {
+    let feed = keeping(1 << 20);
+    feed.name_with(|| Some(HISTORY));
+    (1..=3).for_each(|index| apply(&feed, index, 1));
+    let cursor = Lineage::default().cursor(None, id(2));
+    assert_eq!(
+        next(&feed, Position { index: LogIndex(2), cursor: Some(cursor), is_strict: true }),
+        Some(Err((Unknown, 2)))
+    );
+}
