@@ -163,7 +163,7 @@ impl<A: Application> Clients<A> {
         reads
     }
 
-    /// Takes the client's number of shards off a `request`, and refuses one that is not this node's. A node serves only
+    /// Takes the client's number of shards off a `request`, and refuses one that is not this node's. A node starts only
     /// with a number that fits its map.
     fn check_shard_count(&self, request: &mut Request) -> Result<(), ReplicaError> {
         let (Request::Write { command: body, .. } | Request::Read { query: body, .. }) = request else { return Ok(()) };

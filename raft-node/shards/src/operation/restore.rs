@@ -87,6 +87,10 @@ impl<A: Replicated> Shards<A> {
         if map.deleted.contains(&shard) {
             return Err(MapError::Deleted(shard).into());
         }
+        if !map.shards.contains_key(&shard) {
+            // One shard alone would contradict the number, which could then never be stored.
+            self.host.wait_for_shard_count().await?;
+        }
         let survey = self.host.survey(&map, shard, map.generation_of(shard)).await?;
         self.replace_generation(&map, shard, copies, Seed::Backup(file.path.clone()), survey).await
     }
@@ -94,6 +98,14 @@ impl<A: Replicated> Shards<A> {
     pub(crate) async fn restore_from(&self, from: &Origin, copies: Option<usize>) -> Result<(), ReplicaError> {
         let manifest = read_manifest(from).await?;
         self.check_shard_count(&manifest)?;
+        if let (None, Some(count)) = (manifest.shard_count, self.host.groups.shard_count()) {
+            let is_deleted = |shard| manifest.deleted.contains(&shard);
+            check_ids(count, &manifest.shards.keys().copied().collect(), is_deleted).map_err(|error| unfit(&error))?;
+        }
+        if let Origin::Client(transfer) = from {
+            // These ids can never be used again.
+            manifest.deleted.iter().try_for_each(|shard| (transfer.client.check_shard)(*shard))?;
+        }
         for shard in manifest.shards.keys() {
             self.try_out(from, &manifest, *shard).await?;
         }
@@ -162,10 +174,6 @@ impl<A: Replicated> Shards<A> {
     }
 
     async fn restore_all(&self, from: &Origin, manifest: &Manifest, copies: Option<usize>) -> Result<(), ReplicaError> {
-        if let (None, Some(count)) = (manifest.shard_count, self.host.groups.shard_count()) {
-            let is_deleted = |shard| manifest.deleted.contains(&shard);
-            check_ids(count, &manifest.shards.keys().copied().collect(), is_deleted).map_err(|error| unfit(&error))?;
-        }
         self.host.wait_for_shard_count().await?;
         let shards: Vec<_> =
             manifest.shards.iter().map(|(id, listed)| (*id, copies.unwrap_or(listed.copies))).collect();

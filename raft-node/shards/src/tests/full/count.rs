@@ -192,3 +192,24 @@ async fn a_backup_is_restored_only_under_its_number() {
         node.shutdown().await.unwrap();
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn one_shard_is_not_restored_before_the_number_is_stored() {
+    let site = Site::new();
+    let backup = site.dir().join("backup");
+    let original = program(&site, ONE, &[ONE], Some(2)).data_dir(site.dir().join("original"));
+    let original = Box::pin(original.start()).await.unwrap();
+    original.create(ShardId(0), 1).await.unwrap();
+    original.back_up(&backup).await.unwrap();
+    original.shutdown().await.unwrap();
+
+    let first = program(&site, ONE, &[ONE, TWO], Some(2)).timeout(Duration::from_secs(5));
+    let second = program(&site, TWO, &[ONE, TWO], None);
+    let (first, second) = tokio::try_join!(Box::pin(first.start()), Box::pin(second.start())).unwrap();
+    second.placement().await.unwrap();
+    assert_matches!(first.restore_shard(&backup, ShardId(0), 1).await, Err(ReplicaError::Unavailable(_)));
+    assert_eq!(second.placement().await.unwrap().shards.len(), 0);
+    for node in [first, second] {
+        node.shutdown().await.unwrap();
+    }
+}
