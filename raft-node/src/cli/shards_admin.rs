@@ -119,11 +119,18 @@ impl Operator {
                 format!("node {node} has a new copy of shard {shard}")
             }
             Change::Restore { directory, copies } => {
-                match copies {
+                let restored = match copies {
                     Some(copies) => admin.restore_with_copies(directory, *copies).await?,
                     None => admin.restore(directory).await?,
+                };
+                let directory = directory.display();
+                match restored[..] {
+                    [] => {
+                        format!("no shard was left to restore: the cluster has been restored from {directory} already")
+                    }
+                    [shard] => format!("shard {shard} is restored from {directory}"),
+                    _ => format!("{} shards are restored from {directory}", restored.len()),
                 }
-                format!("the backup {} is restored", directory.display())
             }
         })
     }

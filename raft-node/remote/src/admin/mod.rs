@@ -18,6 +18,7 @@ use raft_net::harmless;
 use raft_node_api::trouble::Trouble;
 use raft_node_api::{Backup, ShardId};
 use raft_node_client::Client;
+use serde::de::DeserializeOwned;
 
 use self::files::Files;
 use self::jobs::Call;
@@ -214,12 +215,19 @@ impl ShardsAdmin {
     /// Restores the shards of a backup, in a cluster that has never had their ids. After an interruption, repeat the call.
     ///
     /// Each file is uploaded twice: the node tries all of them out before anything changes, and keeps only one at a time.
-    pub async fn restore(&self, folder: impl AsRef<Path>) -> Result<(), ReplicaError> {
+    ///
+    /// Returns the shards that were left to restore. There are none if the cluster was restored from this backup before: the
+    /// call never takes a shard back that has copies.
+    pub async fn restore(&self, folder: impl AsRef<Path>) -> Result<Vec<ShardId>, ReplicaError> {
         self.load(Operation::Restore { copies: None }, folder.as_ref(), None).await
     }
 
     /// Like [`restore`](Self::restore), and each shard gets so many `copies`.
-    pub async fn restore_with_copies(&self, folder: impl AsRef<Path>, copies: usize) -> Result<(), ReplicaError> {
+    pub async fn restore_with_copies(
+        &self,
+        folder: impl AsRef<Path>,
+        copies: usize,
+    ) -> Result<Vec<ShardId>, ReplicaError> {
         self.load(Operation::Restore { copies: Some(copies) }, folder.as_ref(), None).await
     }
 
@@ -251,7 +259,12 @@ impl ShardsAdmin {
     }
 
     /// Checks the files of a backup, or `only` that of one shard, before a node reads them.
-    async fn load(&self, operation: Operation, from: &Path, only: Option<ShardId>) -> Result<(), ReplicaError> {
+    async fn load<T: DeserializeOwned>(
+        &self,
+        operation: Operation,
+        from: &Path,
+        only: Option<ShardId>,
+    ) -> Result<T, ReplicaError> {
         self.observer.tell(AdminProgress::Verifying);
         let path = from.to_owned();
         let checked = blocking(move || folder::check_all(&path, &folder::read_manifest(&path)?, only));

@@ -45,7 +45,7 @@ impl<A: Replicated> Shards<A> {
     /// state; if the backup has another [number of shards](crate::ShardsBuilder::shard_count);
     /// if there are too few nodes; or if an id is in use, and no shard of the backup has lost all copies.
     pub async fn restore(&self, folder: impl AsRef<Path>) -> Result<(), ReplicaError> {
-        self.restore_from(&Origin::Folder(folder.as_ref().to_owned()), None).await
+        self.restore_from(&Origin::Folder(folder.as_ref().to_owned()), None).await.map(drop)
     }
 
     /// Like [`restore`](Self::restore), and each shard gets so many `copies`.
@@ -53,7 +53,7 @@ impl<A: Replicated> Shards<A> {
     /// # Errors
     /// As there.
     pub async fn restore_with_copies(&self, folder: impl AsRef<Path>, copies: usize) -> Result<(), ReplicaError> {
-        self.restore_from(&Origin::Folder(folder.as_ref().to_owned()), Some(copies)).await
+        self.restore_from(&Origin::Folder(folder.as_ref().to_owned()), Some(copies)).await.map(drop)
     }
 
     /// Restores one shard of a backup under its id, with so many `copies` on nodes that answer. Returns when all of them
@@ -95,7 +95,12 @@ impl<A: Replicated> Shards<A> {
         self.replace_generation(&map, shard, copies, Seed::Backup(file.path.clone()), survey).await
     }
 
-    pub(crate) async fn restore_from(&self, from: &Origin, copies: Option<usize>) -> Result<(), ReplicaError> {
+    /// Returns the shards that this call has restored.
+    pub(crate) async fn restore_from(
+        &self,
+        from: &Origin,
+        copies: Option<usize>,
+    ) -> Result<Vec<ShardId>, ReplicaError> {
         let manifest = read_manifest(from).await?;
         self.check_shard_count(&manifest)?;
         if let (None, Some(count)) = (manifest.shard_count, self.host.groups.shard_count()) {
@@ -117,11 +122,11 @@ impl<A: Replicated> Shards<A> {
         for shard in &lost {
             self.restore_lost(self.fetch(from, &manifest, *shard).await?, *shard, copies).await?;
         }
-        if lost.is_empty() || map.is_restoring(manifest.id) {
-            self.restore_all(from, &manifest, copies).await
-        } else {
-            Ok(())
+        let mut restored = lost;
+        if restored.is_empty() || map.is_restoring(manifest.id) {
+            restored.extend(self.restore_all(from, &manifest, copies).await?);
         }
+        Ok(restored)
     }
 
     /// Refuses a backup whose keys were spread over another number of shards than this node sets.
@@ -173,7 +178,12 @@ impl<A: Replicated> Shards<A> {
         self.replace_generation(&map, shard, copies.unwrap_or(entry.wanted.len()), seed, survey).await
     }
 
-    async fn restore_all(&self, from: &Origin, manifest: &Manifest, copies: Option<usize>) -> Result<(), ReplicaError> {
+    async fn restore_all(
+        &self,
+        from: &Origin,
+        manifest: &Manifest,
+        copies: Option<usize>,
+    ) -> Result<Vec<ShardId>, ReplicaError> {
         self.host.wait_for_shard_count().await?;
         let shards: Vec<_> =
             manifest.shards.iter().map(|(id, listed)| (*id, copies.unwrap_or(listed.copies))).collect();
@@ -191,6 +201,7 @@ impl<A: Replicated> Shards<A> {
             })
             .await?;
         let generation = self.host.reserve_generation().await?;
+        let mut restored = Vec::new();
         for (shard, copies) in shards.iter().copied() {
             if !self.host.map().is_to_be_restored(shard) {
                 continue;
@@ -206,8 +217,10 @@ impl<A: Replicated> Shards<A> {
                 Err(MapError::Superseded { .. }) => {}
                 outcome => outcome?,
             }
+            restored.push(shard);
         }
-        self.wait_until_filled(ids, 0).await
+        self.wait_until_filled(ids, 0).await?;
+        Ok(restored)
     }
 }
 

@@ -113,7 +113,8 @@ async fn an_interrupted_restore_leaves_no_upload_and_is_finished_by_the_next() {
     assert_refused(admin.create(SHARD, 1).await, "yet to be restored");
     only.shard(SMALL).submit("later".to_owned()).await.unwrap();
 
-    admin.restore(&backup).await.unwrap();
+    assert_eq!(admin.restore(&backup).await, Ok(vec![SHARD]));
+    assert_eq!(admin.restore(&backup).await, Ok(Vec::new()));
     assert_eq!(local_copy(&only).await.read(|notes| notes.0[0].len()).await, Ok(NOTE_BYTES));
     assert_eq!(only.local(SMALL).unwrap().read(|notes| notes.0.len()).await, Ok(2), "it was restored only once");
     eventually("the node gives the first upload up", async || uploads(&only).is_empty()).await;

@@ -29,8 +29,8 @@ async fn calls_with_shard(admin: &ShardsAdmin, backup: &Path) -> Vec<Result<(), 
         admin.back_up(&new).await.map(drop),
         admin.back_up_except(&new, [ShardId(1)]).await.map(drop),
         admin.back_up_local_copies(one, &new, [SHARD]).await.map(drop),
-        admin.restore(backup).await,
-        admin.restore_with_copies(backup, 1).await,
+        admin.restore(backup).await.map(drop),
+        admin.restore_with_copies(backup, 1).await.map(drop),
         admin.restore_shard(backup, SHARD, 1).await,
     ];
     assert!(!new.exists() && !new.with_added_extension("part").exists());
