@@ -101,6 +101,11 @@ impl<A: Replicated> Shards<A> {
         }
         if self.host.newest_map().await?.nodes.contains_key(&node) {
             self.drain(node).await?;
+            // This call may have been cut off, while another has finished the removal, and a new node has got the id.
+            let map = self.host.newest_map().await?;
+            if map.nodes.contains_key(&node) && !map.is_draining(node) {
+                return Err(ReplicaError::Refused(format!("node {node} was undrained, or has been added again")));
+            }
         }
         self.host.home.remove_member(node).await?;
         self.host.newest_map().await?;
