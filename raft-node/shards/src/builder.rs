@@ -106,7 +106,7 @@ impl<A: Replicated> ShardsBuilder<A> {
     /// name, the shard, and the call. This includes [`answer_queries`](Self::answer_queries).
     ///
     /// The shard is `None` for an administrative call to the home group. A call of a
-    /// [`ShardsAdmin`](raft_node_replica::ShardsAdmin) must be allowed there, and in each shard that it concerns. Every client can
+    /// [`ShardsAdmin`](raft_node_replica::ShardsAdmin) must be allowed there, and in each shard that it names, saves or restores. Every client can
     /// ask where the copies are, and which troubles the node sees, without their details.
     pub fn serve_clients(
         mut self,

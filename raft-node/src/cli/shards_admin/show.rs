@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 use raft_node::client::Client;
 use raft_node::{AdminProgress, Backup, Placement, ReplicaError, ShardId, ShardsAdmin};
 use raft_node_api::node_list::list;
-use raft_node_runtime::cluster::status::shards::{MAX_PROBLEMS, Problem};
+use raft_node_runtime::cluster::status::shards::Problem;
 use serde_json::json;
 
 use crate::cli::progress::{Amount, Progress};
@@ -53,10 +53,15 @@ pub(super) async fn troubles(args: &ClientArgs, client: &Client, admin: &ShardsA
     let mut survey = Survey::of_shards(client).await?;
     let reports = survey.reports.iter_mut().filter_map(|(node, report)| Some((*node, report.as_mut().ok()?)));
     let detailed = try_join_all(reports.map(async |(node, report)| {
-        let troubles = admin.troubles(node).await?;
-        report.problems = troubles.iter().take(MAX_PROBLEMS).map(|(shard, it)| Problem::of(*shard, it)).collect();
-        report.omitted = troubles.len().saturating_sub(MAX_PROBLEMS);
-        Ok::<(), ReplicaError>(())
+        let troubles = match admin.troubles(node).await {
+            Ok(troubles) => troubles,
+            Err(denial @ ReplicaError::Refused(_)) => return Err(denial),
+            // The node has just stopped answering. Its report stays, without details.
+            Err(_) => return Ok(()),
+        };
+        report.problems = troubles.iter().map(|(shard, it)| Problem::of(*shard, it)).collect();
+        report.omitted = 0;
+        Ok(())
     }));
     detailed.await?;
     let problems = Problems::of(&survey);

@@ -1,7 +1,7 @@
 //! The calls with which an administrator's client takes a backup, or has a node of `Shards` carry out a job.
 //!
-//! The right to a job is checked when it is opened, first in the home group, and then in each shard that it names or whose
-//! data it moves. So a closure that lets a client do anything in the shards gives it no job. Later requests name the job by
+//! The right to a job is checked when it is opened, first in the home group, and then in each shard that it names, saves or
+//! restores. So a closure that lets a client do anything in the shards gives it no job. Later requests name the job by
 //! its id, and only the client that has opened it can.
 
 use std::sync::Arc;
