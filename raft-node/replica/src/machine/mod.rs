@@ -53,8 +53,7 @@ pub(crate) struct Machine<A: Application> {
     snapshots: Arc<()>,
     /// The application after a failure on the loop. To free it may take long, so it goes with the machine.
     failed: Option<A>,
-    /// Whether an application without `USES_TIME` is still asked for its next deadline. After a failure of that call, it is
-    /// asked again when it has other tables.
+    /// Whether an application without `USES_TIME` is still asked for its next deadline.
     probes_deadline: bool,
     shard_count_of: ShardCountOf<A>,
 }
@@ -225,7 +224,6 @@ impl<A: Application> Machine<A> {
     ) -> Result<(), Failure> {
         self.recorded = self.shared.feed.begin(entries.last_index().unwrap_or_default());
         let applied = self.apply_to(&mut state, entries, replies, thread);
-        self.probes_deadline |= self.has_migrated();
         if let Err(failure) = applied.and_then(|()| self.inspect(state.as_ref())) {
             self.failed = state.take().filter(|_| thread == Thread::Loop);
             return Err(failure);
@@ -290,12 +288,8 @@ impl<A: Application> Machine<A> {
         attempt("commit", || app.commit(&records))?;
         // The marker keeps older programs out from now on. A power failure must not leave it with the old tables, on which
         // the trial of a migration might fail.
-        if self.has_migrated() { attempt("sync", || app.sync()) } else { Ok(()) }
-    }
-
-    /// Whether the present batch has had a migration.
-    fn has_migrated(&self) -> bool {
-        A::MIGRATES && self.progress.required_version > self.shared.events.required_version()
+        let has_migrated = A::MIGRATES && self.progress.required_version > self.shared.events.required_version();
+        if has_migrated { attempt("sync", || app.sync()) } else { Ok(()) }
     }
 
     /// Looks for a mismatch between a new state and this node's program.
@@ -551,7 +545,6 @@ impl<A: Application> StateMachine for Machine<A> {
         (self.sessions, self.keys, self.durable, self.progress) = (sessions, keys, progress.applied, progress);
         self.restored_history = history;
         self.shared.readers.renew();
-        self.probes_deadline = true;
         self.inspect(self.state.clone().read().as_ref()).map_err(RestoreError::Machine)?;
         self.publish_time().map_err(RestoreError::Machine)?;
         self.publish(1);
