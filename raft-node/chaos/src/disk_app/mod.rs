@@ -1,4 +1,4 @@
-//! A key-value store as a `DiskApp`, with the operations of the program's store, so that the same clients can check it.
+//! A key-value store on the SQLite layer, with the operations of the program's store, so that the same clients can check it.
 //!
 //! Its nodes are further processes of this program. Each takes [requests](crate::lines) over TCP, and makes them its own.
 

@@ -6,7 +6,8 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail};
 use raft_core::{Config, NodeId};
-use raft_node::{OnDisk, Queries as _, Replica, SnapshotPolicy, TlsIdentity};
+use raft_node::sqlite::{SqlQueries as _, Sqlite};
+use raft_node::{OnDisk, Replica, SnapshotPolicy, TlsIdentity};
 use serde::{Deserialize, Serialize};
 use tokio::net::TcpListener;
 use xtask_cluster::Addresses;
@@ -63,7 +64,7 @@ pub(crate) fn serve(settings: &str) -> Result<()> {
 
 async fn run(settings: Settings) -> Result<()> {
     let listen = settings.listen;
-    let builder = Replica::on_disk(Store::open)
+    let builder = Replica::sqlite::<Store>()
         .tls(settings.tls()?)
         .data_dir(&settings.data_dir)
         .peers(settings.peers())
@@ -83,11 +84,11 @@ async fn run(settings: Settings) -> Result<()> {
     }
 }
 
-async fn answer(replica: Replica<OnDisk<Store>>, request: Request) -> Reply {
+async fn answer(replica: Replica<OnDisk<Sqlite<Store>>>, request: Request) -> Reply {
     let outcome = match request {
         Request::Write(command) => replica.submit(command).await,
-        Request::Get(key) => replica.read(|store| store.query(key)).await,
-        Request::GetAll => replica.read(|store| Reply::All(store.items.clone())).await,
+        Request::Get(key) => replica.query(|db| Store::query(db, key)).await,
+        Request::GetAll => replica.query(Store::items).await.map(Reply::All),
     };
     outcome.unwrap_or_else(Reply::of_error)
 }

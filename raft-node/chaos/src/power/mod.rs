@@ -47,7 +47,7 @@ enum Store {
     Rocksdb,
     /// The program, with its log in the journal
     Journal,
-    /// A `Replica` whose state is on the disk
+    /// A `Replica` whose state is in SQLite
     DiskApp,
 }
 

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail};
 use raft_core::NodeId;
+use raft_node::sqlite::Sqlite;
 use raft_node::{Call, OnDisk, Placement, ReplicaError, ShardId, Shards, Trouble, VerifyError};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -20,7 +21,7 @@ pub(super) const FLAG: &str = "--shards-node";
 /// So short that calls also give up during a fault, and are repeated.
 const TIMEOUT: Duration = Duration::from_secs(5);
 
-type Node = Shards<OnDisk<Store>>;
+type Node = Shards<OnDisk<Sqlite<Store>>>;
 
 #[derive(Serialize, Deserialize)]
 pub(super) struct Settings {
@@ -40,7 +41,7 @@ pub(crate) fn serve(settings: &str) -> Result<()> {
 }
 
 async fn run(Settings { node: settings, orders, joins, .. }: Settings) -> Result<()> {
-    let builder = Shards::on_disk(|_, dir| Store::open(dir))
+    let builder = Shards::sqlite::<Store>()
         .tls(settings.tls()?)
         .data_dir(&settings.data_dir)
         .peers(settings.peers())
@@ -89,7 +90,7 @@ async fn carry_out(node: Node, order: Order) -> Result<Value, Unmet> {
         Order::Holdings => return Ok(json!(holdings(&node))),
         Order::Contents(shard) => {
             let copy = node.local(ShardId(shard)).ok_or_else(|| Unmet::ForGood("it has no copy".to_owned()))?;
-            return Ok(json!(copy.read(|store| store.items.clone()).await?));
+            return Ok(json!(copy.query(Store::items).await?));
         }
         Order::Submit(shard, command) => {
             return Ok(json!(reply(&node, node.shard(ShardId(shard)).submit(command)).await?));
