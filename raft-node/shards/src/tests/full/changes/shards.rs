@@ -105,3 +105,31 @@ async fn a_shard_that_is_restored_or_begun_empty_tells_what_is_undone() {
         assert_eq!(next(&wiped, later).await, Err(GapCause::Undone));
     }
 }
+
+/// There are more shards than fetch at a time, and a `DiskApp` replays nothing.
+#[cfg(feature = "monitoring")]
+#[tokio::test(flavor = "multi_thread")]
+async fn a_rolling_restart_that_waits_for_the_probe_keeps_the_changes_of_all_shards() {
+    let any_port = (std::net::Ipv4Addr::LOCALHOST, 0).into();
+    let mut cluster =
+        start_with(3, move |_| on_disk().answer_queries().keep_changes(KEPT_BYTES).metrics(any_port)).await;
+    let first = node(&cluster, NodeId(1));
+    let mut cursors = Vec::new();
+    for shard in (0..20).map(ShardId) {
+        first.create(shard, 3).await.unwrap();
+        cursors.push((shard, first.shard(shard).query_with_cursor(()).await.unwrap().0));
+        first.shard(shard).submit(1).await.unwrap();
+    }
+    for id in (1..=3).map(NodeId) {
+        let probe = cluster.restart(id).await.unwrap().metrics_address().unwrap();
+        eventually("the node is ready", async || {
+            let response = testkit::apps::http_get(probe, "/readyz").await;
+            response.ends_with("\r\nok\n").ok_or(response)
+        })
+        .await;
+    }
+    let last = node(&cluster, NodeId(3));
+    for (shard, cursor) in cursors {
+        assert_eq!(soon("a change", last.shard(shard).changes_from(cursor).next()).await.unwrap().command, Some(1));
+    }
+}
