@@ -37,13 +37,14 @@ async fn shards_are_created_moved_repaired_saved_and_restored() {
     running.shards("delete 3 --force", 0).await;
     assert!(running.shards("placement", 0).await.contains("GENERATION"));
 
+    running.shards("backup saved --except 1", 0).await;
+    running.shards("backup saved", 1).await;
+
     running.submit(Order::AddOnlyAt(spare)).await;
     running.says("shards verify 7", 1, "differ").await;
     running.says("shards verify 0", 0, "CHECKSUM").await;
     running.shards("verify 3", 1).await;
     running.shards(&format!("repair 7 --node {spare}"), 0).await;
-    running.shards("backup saved --except 1", 0).await;
-    running.shards("backup saved", 1).await;
     running.submit(Order::PanicAt(spare)).await;
     running.says("shards troubles", 1, SECRET).await;
     let saved = running.cluster.path("saved");
@@ -54,6 +55,10 @@ async fn shards_are_created_moved_repaired_saved_and_restored() {
     assert!(restored.placement().await["shards"].as_object().unwrap().keys().eq(["0", "7"]));
     assert_eq!(restored.nodes[&NodeId(1)].shard(SHARD).query(()).await, Ok(1));
     restored.says("shards troubles", 0, "shards: 2").await;
+    restored.shards("drain 2", 1).await;
+    for line in ["undrain 2", "balance"] {
+        restored.shards(line, 0).await;
+    }
     restored.end().await;
     running.end().await;
 }
