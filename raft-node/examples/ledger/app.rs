@@ -79,7 +79,6 @@ impl SqlQueries for Ledger {
 }
 
 /// What the client with this name in its certificate may do.
-#[expect(clippy::needless_pass_by_value, reason = "`serve_clients` passes the call")]
 pub(crate) fn allows(name: &str, shard: Option<ShardId>, call: Call<'_, Transfer, Query>) -> bool {
     match (name, call) {
         ("admin", Call::Admin(_)) | ("mirror", Call::Watch | Call::Query(_)) => true,

@@ -68,7 +68,7 @@ async fn a_shard_gives_up_data_only_with_force() {
     let mut running = Running::start(5, builder).await;
     let survivor = running.holders[0];
     running.shards("backup saved", 0).await;
-    for lost in running.holders[1..].to_vec() {
+    for lost in running.holders.clone().into_iter().skip(1) {
         running.stop(lost).await;
     }
     running.says("shards troubles", 4, "`raft-node shards recover`").await;
