@@ -8,7 +8,7 @@ use raft_node::testing::TestCluster;
 use raft_node::{NodeId, ShardId, Shards};
 use serde_json::{Value, json};
 use testkit::apps::Counter;
-use testkit::{Run as _, TIMEOUT};
+use testkit::{Run as _, TIMEOUT, eventually};
 
 use crate::shards::{Order, Running, SECRET, SHARD, builder, json};
 
@@ -107,39 +107,45 @@ impl io::Write for Log {
     }
 }
 
-/// The application's runtime has this one thread, and writes the audit lines.
+/// The subscriber is that of the whole process, so the clients have names that no other test uses.
 #[tokio::test]
 async fn each_call_leaves_one_audit_line() {
     let log = Log::default();
     let written = log.clone();
-    let subscriber = tracing_subscriber::fmt().json().with_writer(move || written.clone()).finish();
-    let _logging = tracing::subscriber::set_default(subscriber);
-    let cluster =
-        TestCluster::start_with(1, |_| Shards::builder(|_| Counter::default()).timeout(TIMEOUT)).await.unwrap();
+    tracing_subscriber::fmt().json().with_env_filter("audit=info").with_writer(move || written.clone()).init();
+    let builder =
+        |_| Shards::builder(|_| Counter::default()).timeout(TIMEOUT).serve_clients(|name, _, _| name == "operator");
+    let cluster = TestCluster::start_with(1, builder).await.unwrap();
     let dir = tempfile::tempdir().unwrap();
-    let admin = cluster.remote("admin").await.unwrap().admin();
+    let admin = cluster.remote("operator").await.unwrap().admin();
     for shard in [ShardId(1), SHARD] {
         admin.create(shard, 1).await.unwrap();
     }
     admin.back_up(dir.path().join("backup")).await.unwrap();
     admin.restore(dir.path().join("backup")).await.unwrap_err();
-    cluster.remote("web").await.unwrap().admin().delete(SHARD).await.unwrap_err();
+    let stranger = cluster.remote("stranger").await.unwrap().admin();
+    // Other tests may have used up the lines for denials.
+    eventually("the denial is logged", async || {
+        stranger.delete(SHARD).await.unwrap_err();
+        String::from_utf8_lossy(&log.0.lock()).contains("stranger")
+    })
+    .await;
 
     let log = log.0.lock();
     let lines = serde_json::Deserializer::from_slice(&log).into_iter::<Value>().map(Result::unwrap);
     let audited: Vec<_> = lines
-        .filter(|line| line["target"] == "audit")
+        .filter(|line| matches!(line["fields"]["user"].as_str(), Some("operator" | "stranger")))
         .map(|line| {
             let fields = &line["fields"];
             json!([fields["message"], fields["user"], fields.get("call").unwrap_or(&fields["reason"])])
         })
         .collect();
     let expected = json!([
-        ["call started", "admin", "create shard 1 with 1 copies"],
-        ["call started", "admin", "create shard 7 with 1 copies"],
-        ["call started", "admin", "back up all shards"],
-        ["call started", "admin", "restore a backup"],
-        ["request denied", "web", "the client may not delete shard 7"],
+        ["call started", "operator", "create shard 1 with 1 copies"],
+        ["call started", "operator", "create shard 7 with 1 copies"],
+        ["call started", "operator", "back up all shards"],
+        ["call started", "operator", "restore a backup"],
+        ["request denied", "stranger", "the client may not delete shard 7"],
     ]);
     assert_eq!(json!(audited), expected);
 }
