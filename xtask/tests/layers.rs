@@ -67,9 +67,9 @@ fn replica_imports_point_one_way() {
         "settings",
         "start",
         "builder",
-        "sqlite",
         "groups",
         "testing",
+        "sqlite",
         "tests",
         "fuzzing",
     ];

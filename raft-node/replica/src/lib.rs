@@ -28,13 +28,13 @@ mod start;
 
 mod builder;
 
-#[cfg(feature = "sqlite")]
-pub mod sqlite;
-
 #[doc(hidden)]
 pub mod groups;
 
 pub mod testing;
+
+#[cfg(feature = "sqlite")]
+pub mod sqlite;
 
 #[cfg(test)]
 mod tests;
