@@ -59,7 +59,12 @@ impl Gate {
             Some(known) => known,
             none => none.insert((Instant::now(), survey(attempts.aside(), shared).await?)),
         };
-        if shared.awaits_first_migration() {
+        let is_new_cluster = shared.awaits_first_migration();
+        // Another node may have written the entry while this one waited for a member that is down.
+        if shared.events.required_version() >= version {
+            return Ok(());
+        }
+        if is_new_cluster {
             // A new cluster works as soon as a quorum runs. A member that turns out to be older stops at the entry.
             versions.retain(|_, version| version.is_ok());
         }
