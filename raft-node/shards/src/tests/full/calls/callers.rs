@@ -274,6 +274,20 @@ async fn at_remote(shard: Remote<Ask, Told, Ask, Told>, call: Call) -> Result<Ou
     Ok(make!(shard, call))
 }
 
+/// Makes a `call`, up to three times: a change of the leader rightly leaves the outcome of a command in transit unknown.
+async fn despite_elections<F>(call: impl Fn() -> F) -> Result<Outcome, ReplicaError>
+where
+    F: Future<Output = Result<Outcome, ReplicaError>>,
+{
+    for _ in 0..2 {
+        match call().await {
+            Err(ReplicaError::OutcomeUnknown(why)) => eprintln!("{why}"),
+            outcome => return outcome,
+        }
+    }
+    call().await
+}
+
 /// Each case has a name, since its call may be too long to be printed.
 type Case = (&'static str, ShardId, Call, Outcome);
 
@@ -346,10 +360,11 @@ async fn check<A: Echoing>(builder: fn() -> ShardsBuilder<A>, cases: Vec<Case>) 
     for (name, shard, call, expected) in cases {
         let mut outcomes = Vec::new();
         for (way, id) in [("with a copy", holders[0]), ("with a copy", holders[1]), ("without a copy", others[0])] {
-            outcomes.push((way, at_node(node(&cluster, id).shard(shard), call.clone()).await));
+            outcomes.push((way, despite_elections(|| at_node(node(&cluster, id).shard(shard), call.clone())).await));
         }
         if !matches!(call, Call::Verify) {
-            outcomes.push(("from a `Remote`", at_remote(remote.shard(shard), call).await));
+            outcomes
+                .push(("from a `Remote`", despite_elections(|| at_remote(remote.shard(shard), call.clone())).await));
         }
         for (way, outcome) in outcomes {
             let outcome = outcome.unwrap_or_else(Outcome::from);
