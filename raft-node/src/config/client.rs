@@ -27,15 +27,22 @@ pub struct ClientFile {
     pub read_from: BTreeSet<NodeId>,
 }
 
+/// The comments on these fields are text of `docs/reference/configuration.md`.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct ClientToml {
+    /// The cluster's name.
     cluster: String,
+    /// How long a request may take, including retries. `--timeout` overrides it.
     #[serde(default, deserialize_with = "millis")]
     timeout_ms: Option<u64>,
+    /// The ids of the nodes that answer reads. With an empty list, reads go where writes go.
     #[serde(default)]
     read_from: Vec<Id>,
+    /// One line `ID = "HOST:PORT"` for each node, as this client reaches it. One node is enough, because the client
+    /// learns the others.
     nodes: BTreeMap<String, String>,
+    /// The same keys as for a node, with a client's certificate. A client reads the files at its start.
     tls: TlsFiles,
 }
 

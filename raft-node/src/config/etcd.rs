@@ -74,27 +74,48 @@ impl From<&EtcdConfig> for PortSettings {
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct EtcdSection {
+    /// The IP address and TCP port.
     listen: Option<String>,
+    /// The URL that the member list gives to clients. The default is `listen`, with this node's host from `[peers]` in
+    /// place of `0.0.0.0`.
     advertise: Option<String>,
+    /// The certificates of the CAs that sign the clients' certificates.
     ca: Option<PathBuf>,
+    /// The port's certificate, with any intermediate ones, from any CA. The node does not start if the certificate is
+    /// out of date or lacks the usage `serverAuth`. It warns if the certificate does not name the host in `advertise`.
     cert: Option<PathBuf>,
+    /// The private key of `cert`.
     key: Option<PathBuf>,
+    /// Serve plain TCP, without `ca`, `cert` and `key`. `[access]` then does not apply to this port.
     #[serde(default, deserialize_with = "switch")]
     insecure: bool,
+    /// Also accept TLS clients without a certificate, which [log in with a password](../server/users.md).
     #[serde(default, deserialize_with = "switch")]
     client_cert_optional: bool,
+    /// With authentication on, let clients list the members, with their names and URLs, before they log in.
     #[serde(default, deserialize_with = "switch")]
     public_member_list: bool,
+    /// The time without use after which a token expires, at least 1 s.
     #[serde(default, deserialize_with = "millis")]
     token_ttl_ms: Option<u64>,
+    /// The longest request, from 1 KiB to 4 MiB. `limits.max_value_bytes` does not apply to this port.
     #[serde(default, deserialize_with = "size")]
     max_request_bytes: Option<usize>,
+    /// The most comparisons in a transaction, and operations in one of its branches, up to 16 384. Only the node that
+    /// receives the request checks this limit.
     #[serde(default, deserialize_with = "count")]
     max_txn_ops: Option<usize>,
+    /// The connections of all clients, as far as the limit of open files allows. Beyond that, the node evicts idle
+    /// connections.
     #[serde(default, deserialize_with = "count")]
     max_connections: Option<usize>,
+    /// The memory for large requests and replies in progress, and for the write buffers that long reads copy or keep,
+    /// at most 4 GiB. Up to 16 MiB more are reserved for the replies to later range requests. One connection gets at
+    /// most half, which also limits the reply to a range request without a `limit`.
     #[serde(default, deserialize_with = "size")]
     max_buffered_bytes: Option<usize>,
+    /// The time between two progress notifications, for a watcher that asks for them and has had no events. From 100 ms
+    /// to 24 h.
     #[serde(default, deserialize_with = "millis")]
     progress_interval_ms: Option<u64>,
 }

@@ -4,10 +4,10 @@
 //! value that cannot work: the message names the file, the key, and what to do about it. Sizes and times are plain numbers
 //! (bytes, milliseconds) or have units (`"32MiB"`, `"1.5s"`).
 //!
-//! A node's file must have `[node]` and `[tls]`. An initial voter also needs `[peers]`, and a node that joins a running
+//! A node's file must have `[node]` and `[tls]`. An initial member also needs `[peers]`, and a node that joins a running
 //! cluster does not. A client's file must have `cluster`, `[nodes]` and `[tls]`.
 //!
-//! `docs/configuration.md` in the repository lists every key, with its meaning and its default.
+//! `docs/reference/configuration.md` in the repository lists every key, with its meaning and its default.
 
 mod access;
 mod client;

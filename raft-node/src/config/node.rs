@@ -118,9 +118,9 @@ pub struct Limits {
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct LogSettings {
-    /// `error`, `warn`, `info`, `debug`, `trace`, or directives such as `info,raft_net=debug`.
+    /// `error`, `warn`, `info`, `debug`, `trace`, `off`, or directives such as `info,raft_net=debug`.
     pub level: String,
-    /// For people, or for programs.
+    /// `text`, or `json` for one object on each line.
     #[serde(deserialize_with = "word")]
     pub format: LogFormat,
 }
@@ -181,47 +181,84 @@ pub struct Overrides {
     pub log_format: Option<LogFormat>,
 }
 
+/// The comments on these fields, and on the fields of each section, are the text of `docs/reference/configuration.md`.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct NodeToml {
+    /// The node's identity, data directory and native port.
     node: NodeSection,
+    /// One line `ID = "HOST:PORT"` for each initial member, including this node. A node that joins a running cluster
+    /// needs no peers. An initial member stores the ids at its first start. Later it refuses to start with other ids,
+    /// unless `node.join` is on, the membership has changed or the log was compacted. Addresses may change, and a host
+    /// name is resolved again when its last address fails.
     #[serde(default)]
     peers: BTreeMap<String, String>,
+    /// The node's certificate, for peers and native clients. A running node reloads these files when they change. The
+    /// CRLs apply to peers, native clients and the etcd port. Only the issuer and the serial numbers of a CRL count,
+    /// not its signature or dates. A node does not start if the CRL file is missing or corrupt, or revokes the node's
+    /// own certificate. A running node keeps its last CRL if the file becomes missing or corrupt, and logs an error.
     tls: TlsFiles,
+    /// Elections and replication.
     #[serde(default)]
     raft: RaftSection,
+    /// Limits for clients of the native port.
     #[serde(default)]
     limits: LimitsSection,
+    /// The rights of clients, by the names in their certificates. See the [access
+    /// rules](../server/configuration.md#access-rules).
     #[serde(default)]
     access: Access,
+    /// Log compaction and snapshots. The values may differ between nodes. Regardless of them, a node compacts its log
+    /// when the log is larger than the state by a 16th of the disk.
     #[serde(default)]
     snapshot: SnapshotSection,
+    /// The log goes to standard error. If the reader of standard error stalls, the node drops lines and keeps running.
     #[serde(default)]
     log: LogSettings,
+    /// The port for [monitoring](../server/monitoring.md).
     #[serde(default)]
     metrics: MetricsSection,
+    /// The log's storage engine, the memory of the key-value store, the quota and the scrub.
     #[serde(default)]
     storage: StorageSection,
+    /// The port for [etcd's API](../etcd/api.md). Without this section, the node opens no such port.
     etcd: Option<EtcdSection>,
 }
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct NodeSection {
+    /// The node's id, from 1. The certificate must name the same id.
     id: Id,
+    /// The cluster's name: 1 to 63 lower-case letters, digits and inner hyphens. The certificate must name the same
+    /// cluster.
     cluster: String,
+    /// A name that `status` and `member list` show: 1 to 63 letters, digits, `-`, `_` or `.`.
     name: Option<String>,
+    /// The directory for the log, the state and the snapshots. The node creates it if it is missing.
     data_dir: PathBuf,
+    /// The IP address and UDP port for peers and native clients.
     listen: String,
+    /// Also listen at the TCP port of the same number, for [networks that block UDP](../server/networks.md). etcd's API
+    /// then needs another port.
     #[serde(default, deserialize_with = "switch")]
     tcp: Option<bool>,
+    /// Dial peers over TCP, and never over UDP. This turns `tcp` on, unless `tcp` is set.
     #[serde(default, deserialize_with = "switch")]
     tcp_at_once: bool,
+    /// The `HOST:PORT` at which peers reach this node. If `[peers]` has a line for this node, both addresses must be
+    /// equal.
     advertise: Option<String>,
+    /// With an empty data directory, wait for `raft-node new-cluster` or to be added to a cluster. With `false`,
+    /// initial members that are all empty bootstrap a cluster by themselves. A node that has data ignores this key.
     #[serde(default, deserialize_with = "switch")]
     join: Option<bool>,
+    /// [Rebuild a corrupt node](../server/corruption.md) from the others automatically. With `false`, a corrupt node
+    /// exits, and no other node is repaired while this one leads.
     #[serde(default, deserialize_with = "switch")]
     repair: Option<bool>,
+    /// `cubic` or `bbr`, for all that this node sends over QUIC. BBR suits links that lose packets, but is experimental
+    /// in the QUIC library.
     #[serde(default, deserialize_with = "word")]
     congestion_control: CongestionName,
 }
@@ -246,30 +283,54 @@ impl From<CongestionName> for CongestionControl {
 #[derive(Default, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 struct MetricsSection {
+    /// Measure the stages of a write, for `raft-node status --timings`. The rustdoc of `raft_node::Stage` defines the
+    /// stages.
     #[serde(deserialize_with = "switch")]
     timings: bool,
+    /// The IP address and TCP port for the status page, `/metrics` and the probes. The port has neither TLS nor a
+    /// login.
     listen: Option<String>,
 }
 
 #[derive(Default, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 struct StorageSection {
+    /// The log's engine in a new data directory: `rocksdb` (the default) or `journal`. The journal writes faster, but
+    /// takes 24 bytes of memory for each append in the log, so it suits few groups. To change the engine, [replace the
+    /// node's disk](../server/replace-disk.md).
     #[serde(deserialize_with = "optional_word")]
     engine: Option<EngineName>,
+    /// Bypass the page cache for the log, where the file system allows it: for all writes of the journal, and for the
+    /// sorted files of RocksDB. The value may change at any restart.
     #[serde(deserialize_with = "switch")]
     direct_io: Option<bool>,
+    /// The changes that the store collects in memory before it writes a file, at least 1 MiB. With many keys, a larger
+    /// buffer saves RocksDB compactions. A node needs four to eight times this much memory, besides
+    /// `etcd.max_buffered_bytes`. After a crash, it replays up to about six times this much log, or 192 MiB if that is
+    /// more.
     #[serde(deserialize_with = "size")]
     write_buffer_bytes: Option<usize>,
+    /// The cache for blocks, indexes and filters of the store's files.
     #[serde(deserialize_with = "size")]
     block_cache_bytes: Option<usize>,
+    /// The cache for recently read values. With history, three caches share six times this size: at most one part for
+    /// recently read keys, at most four for recently written keys, and the rest for values of up to 16 KiB. Range reads
+    /// are fastest if their values fit.
     #[serde(deserialize_with = "size")]
     value_cache_bytes: Option<usize>,
+    /// With history, the leader compacts revisions that are older than this time, at least 1 s. Without this key,
+    /// revisions stay until a client compacts them.
     #[serde(deserialize_with = "millis")]
     history_retention_ms: Option<u64>,
+    /// The [quota](../server/space.md): the size of the store from which puts are refused, at least 1 MiB. With 0, only
+    /// the disk limits the store.
     #[serde(deserialize_with = "size")]
     quota_bytes: Option<u64>,
+    /// The rate at which the [scrub](../server/corruption.md) reads the log, the snapshots and the store. 0 turns the
+    /// scrub off.
     #[serde(deserialize_with = "rate")]
     scrub_bytes_per_second: Option<u64>,
+    /// The pause before each pass of the scrub, including the first.
     #[serde(deserialize_with = "millis")]
     scrub_pause_ms: Option<u64>,
 }
@@ -277,41 +338,72 @@ struct StorageSection {
 #[derive(Default, PartialEq, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 struct RaftSection {
+    /// A follower that hears no leader starts an election after a random time between one and two timeouts. At most an
+    /// hour.
     #[serde(deserialize_with = "millis")]
     election_timeout_ms: Option<u64>,
+    /// The time between heartbeats, at most half the election timeout.
     #[serde(deserialize_with = "millis")]
     heartbeat_interval_ms: Option<u64>,
+    /// A leader steps down if one write to its own disk takes this long while the followers commit without it. If the
+    /// followers commit nothing either, the leader waits at least four times as long. The default is two election
+    /// timeouts.
     #[serde(deserialize_with = "millis")]
     max_write_stall_ms: Option<u64>,
+    /// A node asks whether it can win an election before it raises the term.
     #[serde(deserialize_with = "switch")]
     pre_vote: Option<bool>,
+    /// A leader steps down if it hears from no quorum for an election timeout.
     #[serde(deserialize_with = "switch")]
     check_quorum: Option<bool>,
+    /// A new leader appends an empty entry, so that it can serve reads at once. Otherwise reads wait for the first
+    /// write of the term, and are refused after two election timeouts.
     #[serde(deserialize_with = "switch")]
     no_op_on_election: Option<bool>,
+    /// From 0 to 255. A leader transfers leadership to an up-to-date voter of higher priority. A node that is unhealthy
+    /// or has a slow disk counts as 0.
     #[serde(deserialize_with = "count")]
     priority: Option<u8>,
+    /// Turns on [lease reads](../server/configuration.md#lease-reads). The value is the greatest difference in speed
+    /// between any two nodes' clocks, in thousandths, and below 1000.
     #[serde(deserialize_with = "count")]
     lease_drift_per_mille: Option<u32>,
+    /// The committed entries by which a learner may be behind and still be promoted. Raise it if a distant node is
+    /// always further behind. The learner must also have finished a round of catch-up within three election timeouts,
+    /// and be behind by at most twice the bytes of that round plus `max_append_bytes`.
     #[serde(deserialize_with = "count")]
     max_promotion_lag: Option<u64>,
+    /// The bytes of entries in one message, at most 1 GiB. A larger entry travels alone. Set more than 16 MiB on all
+    /// nodes or on none.
     #[serde(deserialize_with = "size")]
     max_append_bytes: Option<usize>,
+    /// The unacknowledged messages with entries for one follower.
     #[serde(deserialize_with = "count")]
     max_inflight_appends: Option<usize>,
+    /// The unacknowledged bytes of entries for one follower. A follower gets at most this much in each round trip: 8
+    /// MiB allow 40 MB/s at 200 ms. If you raise it, do so on all nodes.
     #[serde(deserialize_with = "size")]
     max_inflight_bytes: Option<usize>,
+    /// The bytes that may be proposed but not committed. Beyond that, clients are told to retry.
     #[serde(deserialize_with = "size")]
     max_uncommitted_bytes: Option<usize>,
+    /// The bytes that may be committed but not applied. Beyond that, clients are told to retry.
     #[serde(deserialize_with = "size")]
     max_unapplied_bytes: Option<usize>,
+    /// The memory for entries that followers still need. Older entries are read from the disk. The value may be 0.
     #[serde(deserialize_with = "size")]
     max_cached_bytes: Option<usize>,
+    /// The rate at which the log goes to a follower that is behind by more than a quarter of `max_cached_bytes`, while
+    /// a quorum works without that follower. The leader slows down on a full link, but sends at least four times what
+    /// it commits. After 2 s without clients there is no limit, unless the value is below 16 MB/s.
     #[serde(deserialize_with = "rate")]
     catch_up_bytes_per_second: Option<usize>,
+    /// `auto` and `always` turn early elections on, and `never` turns them off. They shorten a failover: a follower
+    /// that refuses a pre-vote because its own log is newer campaigns after one election timeout, without the rest of
+    /// its random wait. They need `pre_vote`.
     #[serde(deserialize_with = "word")]
     thrift: ThriftMode,
-    /// Has no effect. Files that began as a copy of the manual's sample have this key.
+    /// Has no effect, so the reference leaves it out. Files that began as a copy of an earlier sample have this key.
     #[serde(rename = "thrift_patience_ms", deserialize_with = "millis")]
     _thrift_patience_ms: Option<u64>,
 }
@@ -329,18 +421,30 @@ enum ThriftMode {
 #[derive(Default, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 struct SnapshotSection {
+    /// Compact the log after this many entries. With 0, entries are not counted.
     #[serde(deserialize_with = "count")]
     entries: Option<u64>,
+    /// Compact the log after this many bytes of entries. With 0, bytes are not counted.
     #[serde(deserialize_with = "size")]
     bytes: Option<u64>,
+    /// The entries that a log compaction keeps for followers that are slightly behind.
     #[serde(deserialize_with = "count")]
     keep_entries: Option<u64>,
+    /// The limit in bytes for the entries of `keep_entries`.
     #[serde(deserialize_with = "size")]
     keep_bytes: Option<u64>,
+    /// The most log that each node keeps for a member that is down. A node also keeps no more than twice the state's
+    /// size (or `bytes`, if that is more), 5 000 000 entries, or what fits on the disk. A member that is further behind
+    /// gets a snapshot.
     #[serde(deserialize_with = "size")]
     lag_bytes: Option<u64>,
+    /// The most bytes of newer entries that the leader keeps for a follower that is receiving a snapshot. For a larger
+    /// snapshot, the leader keeps up to the snapshot's size if its disk has the space.
     #[serde(deserialize_with = "size")]
     hold_bytes: Option<u64>,
+    /// The limit for each snapshot transfer. With 0, the limit is 500 MB/s, and there is none after 2 s without
+    /// clients. Only the sender's value counts, so set it on every node that may lead. Keep it well above the rate at
+    /// which the log grows, or a follower may never catch up.
     #[serde(deserialize_with = "rate")]
     max_bytes_per_second: Option<u64>,
 }
@@ -349,12 +453,18 @@ struct SnapshotSection {
 #[serde(default, deny_unknown_fields)]
 #[expect(clippy::struct_field_names, reason = "the names are the keys of the file")]
 struct LimitsSection {
+    /// The longest value, at most 8 MiB less 8 KiB.
     #[serde(deserialize_with = "size")]
     max_value_bytes: Option<usize>,
+    /// The connections of all clients. One client, as named by its certificate, gets at most seven eighths of them.
+    /// Beyond either limit, the node evicts idle connections.
     #[serde(deserialize_with = "count")]
     max_client_connections: Option<usize>,
+    /// The requests in progress on all connections of one client. Further requests are refused as busy.
     #[serde(deserialize_with = "count")]
     max_requests_per_client: Option<usize>,
+    /// The unread replies on one connection. Beyond that, the node stops reading the connection's requests. All
+    /// connections of one client may have 16 times as much.
     #[serde(deserialize_with = "size")]
     max_reply_bytes_per_connection: Option<usize>,
 }
