@@ -67,7 +67,7 @@
 //!
 //! The binary `raft-node` serves the replicated key-value store in [`kv`] to the clients in [`client`]; [`config`] is its
 //! configuration file. It also serves etcd's v3 API as gRPC and JSON: transactions,
-//! watches, leases, locks and elections. Use one of etcd's clients for these; `docs/etcd.md` in the repository has the
+//! watches, leases, locks and elections. Use one of etcd's clients for these; `docs/etcd/` in the repository has the
 //! set-up and the differences.
 #![forbid(unsafe_code)]
 

@@ -220,7 +220,7 @@ async fn a_certificate_names_a_user_only_with_client_cert_auth() {
     }
 }
 
-/// The steps of "A lost password of root" in `docs/users.md`.
+/// The steps of "A lost password of root" in `docs/server/users.md`.
 #[tokio::test]
 async fn a_certificate_of_ones_own_replaces_a_lost_password_of_root() {
     let (mut cluster, [member]) = members();

@@ -1,6 +1,6 @@
 //! The same random requests go to one etcd and to any of three nodes of ours, and the replies must be equal.
 //!
-//! The differences that are meant are listed in `docs/etcd.md`. A comment marks each place that allows for one.
+//! The differences that are meant are listed in `docs/etcd/differences.md`. A comment marks each place that allows for one.
 
 use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
