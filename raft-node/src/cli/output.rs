@@ -1,6 +1,10 @@
 //! What the client commands print.
 //!
 //! Text in any script is printed as it is. Characters that would command a terminal are escaped here, for all callers.
+//!
+//! An error is written as `"cause\nremedy"`. Its second line is [indented](labelled) on standard error, follows a
+//! semicolon in the server's text log, and stays in the string in JSON. A text that a node sends to a client is written as
+//! `"cause; remedy"`, because the client escapes all line breaks in what it receives.
 
 use std::fmt::Write as _;
 use std::io::{self, IsTerminal as _, Write as _};

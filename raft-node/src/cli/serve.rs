@@ -1,6 +1,6 @@
 //! `raft-node serve`: reads the settings, sets up the process and its log, and runs the [daemon].
 
-use std::io::{IsTerminal as _, Write};
+use std::io::{self, IsTerminal as _, Write};
 use std::os::unix::process::CommandExt as _;
 use std::process::Command;
 use std::time::Duration;
@@ -102,7 +102,7 @@ fn report(config: &NodeConfig) -> Result<Done> {
 /// Logs the second signal directly: the thread that writes the log would come too late.
 fn last_words(config: NodeConfig, signal: &'static str) {
     let _ = output::say_within(LAST_WORDS, move || {
-        if let Ok(logger) = logger(&config, std::io::stderr, std::io::stderr().is_terminal()) {
+        if let Ok(logger) = logger(&config, io::stderr, io::stderr().is_terminal()) {
             dispatcher::with_default(&logger, || tracing::warn!("{signal}: ending at once, like in a crash"));
         }
     });
@@ -132,8 +132,8 @@ fn restart(settings: &Settings) -> anyhow::Error {
 ///
 /// If the reader of the log stalls, the node goes on. Lines that do not fit into the queue are lost.
 fn init_logging(config: &NodeConfig, output: Option<Box<dyn Write + Send>>) -> Result<WorkerGuard> {
-    let has_colours = output.is_none() && std::io::stderr().is_terminal();
-    let output = output.unwrap_or_else(|| Box::new(std::io::stderr()));
+    let has_colours = output.is_none() && io::stderr().is_terminal();
+    let output = output.unwrap_or_else(|| Box::new(io::stderr()));
     let (writer, log) = NonBlockingBuilder::default().buffered_lines_limit(LOG_QUEUE).finish(output);
     logger(config, writer, has_colours)?.try_init().context("cannot set up logging")?;
     Ok(log)
@@ -145,7 +145,8 @@ where
 {
     let filter = filter(&config.log.level)?;
     // A line that cannot be written is lost; complaining about that on the same standard error would be a panic.
-    let builder = tracing_subscriber::fmt().with_env_filter(filter).with_writer(writer).log_internal_errors(false);
+    let builder = tracing_subscriber::fmt().with_env_filter(filter).log_internal_errors(false);
+    let builder = builder.with_writer(OneLine(writer));
     Ok(match config.log.format {
         LogFormat::Json if config.drop_in.is_some() => {
             builder.json().event_format(WithEtcdFields::new()).finish().into()
@@ -153,6 +154,30 @@ where
         LogFormat::Json => builder.json().flatten_event(true).finish().into(),
         LogFormat::Text => builder.with_ansi(has_colours).finish().into(),
     })
+}
+
+/// Keeps each record of the log on one line, also if it quotes an error of two. The formatter writes a record at once.
+struct OneLine<W>(W);
+
+impl<'a, W: MakeWriter<'a>> MakeWriter<'a> for OneLine<W> {
+    type Writer = OneLine<W::Writer>;
+
+    fn make_writer(&'a self) -> Self::Writer {
+        OneLine(self.0.make_writer())
+    }
+}
+
+impl<W: Write> Write for OneLine<W> {
+    fn write(&mut self, record: &[u8]) -> io::Result<usize> {
+        let lines: Vec<_> = record.trim_ascii_end().split(|byte| *byte == b'\n').collect();
+        let mut line = lines.join(&b"; "[..]);
+        line.push(b'\n');
+        self.0.write_all(&line).map(|()| record.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.0.flush()
+    }
 }
 
 /// Parses the setting `log.level`. Refuses a word that is no level: `EnvFilter` would take it for the name of a module,
@@ -169,6 +194,13 @@ pub(super) fn filter(level: &str) -> Result<EnvFilter> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn an_error_of_two_lines_is_one_record_of_the_log() {
+        let mut log = OneLine(Vec::new());
+        log.write_all(b"WARN error=no disk\nmount it\n").unwrap();
+        assert_eq!(log.0, b"WARN error=no disk; mount it\n");
+    }
 
     #[test]
     fn a_misspelt_level_is_noticed() {
