@@ -1,4 +1,4 @@
-//! A bank whose accounts are in SQLite, on three nodes. `docs/sqlite.md` explains it.
+//! A bank whose accounts are in SQLite, on three nodes. `docs/library/sqlite.md` explains it.
 //!
 //! ```text
 //! cargo run --example bank -- 1      # and 2 and 3 in other terminals

@@ -1,4 +1,5 @@
-//! The job queue of `docs/tutorial.md`. Its processes are `queue node ID ADDRESS...` and `queue worker NAME ADDRESS...`.
+//! The job queue of `docs/library/tutorial.md`. Its processes are
+//! `queue node ID ADDRESS...` and `queue worker NAME ADDRESS...`.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::error::Error;

@@ -109,49 +109,44 @@ pub use runtime::{
     Timings, TransferFailure, Work, back_up, back_up_group, conformance, prepare_data_dir,
 };
 
-/// Compiles the examples of `docs/changes.md`.
+/// Compiles the example of `docs/library/changes.md`.
 #[cfg(doctest)]
-#[doc = include_str!("../../docs/changes.md")]
+#[doc = include_str!("../../docs/library/changes.md")]
 struct ChangesPage;
 
-/// Compiles and runs the example of `docs/replica.md`.
-#[cfg(doctest)]
-#[doc = include_str!("../../docs/replica.md")]
-struct ReplicaPage;
-
-/// Compiles and runs the examples of `docs/sqlite.md`.
+/// Compiles and runs the example of `docs/library/sqlite.md`.
 #[cfg(all(doctest, feature = "sqlite"))]
-#[doc = include_str!("../../docs/sqlite.md")]
+#[doc = include_str!("../../docs/library/sqlite.md")]
 struct SqlitePage;
 
-/// Compiles and runs the example of `docs/disk.md`.
+/// Compiles and runs the example of `docs/library/disk.md`.
 #[cfg(doctest)]
-#[doc = include_str!("../../docs/disk.md")]
+#[doc = include_str!("../../docs/library/disk.md")]
 struct DiskPage;
 
-/// Compiles and runs the examples of `docs/clients.md`.
+/// Compiles the examples of `docs/library/clients.md`.
 #[cfg(doctest)]
-#[doc = include_str!("../../docs/clients.md")]
+#[doc = include_str!("../../docs/library/clients.md")]
 struct ClientsPage;
 
-/// Compiles and runs the example of `docs/shards.md`.
+/// Compiles and runs the example of `docs/library/shards.md`.
 #[cfg(doctest)]
-#[doc = include_str!("../../docs/shards.md")]
+#[doc = include_str!("../../docs/library/shards.md")]
 struct ShardsPage;
 
-/// Compiles and runs the examples of `docs/library.md`.
+/// Compiles the example of `docs/library/node.md`.
 #[cfg(doctest)]
-#[doc = include_str!("../../docs/library.md")]
-struct LibraryPage;
+#[doc = include_str!("../../docs/library/node.md")]
+struct NodePage;
 
-/// Compiles and runs the example of `docs/state-machines.md`.
+/// Compiles and runs the example of `docs/library/state-machines.md`.
 #[cfg(doctest)]
-#[doc = include_str!("../../docs/state-machines.md")]
+#[doc = include_str!("../../docs/library/state-machines.md")]
 struct StateMachinesPage;
 
-/// Compiles the example of `docs/service.md`.
+/// Compiles the example of `docs/library/service.md`.
 #[cfg(doctest)]
-#[doc = include_str!("../../docs/service.md")]
+#[doc = include_str!("../../docs/library/service.md")]
 struct ServicePage;
 
 /// Compiles and runs the example of the README.

@@ -1,4 +1,5 @@
-//! A whole service: a sharded ledger on `SQLite`, with its client and a consumer. `docs/service.md` deploys it.
+//! A whole service: a sharded ledger on `SQLite`, with its client and a consumer.
+//! It is deployed as the service of `docs/library/service.md` is, with the clients `web` and `mirror`.
 
 mod app;
 mod mirror;

@@ -2,7 +2,7 @@
 //! renewed, signals, metrics and repair.
 //!
 //! The files are those of the program `raft-node`, so `raft-node init` writes them, with the certificates, and
-//! `raft-node new-cluster` bootstraps the nodes. `docs/service.md` in the repository shows a whole service.
+//! `raft-node new-cluster` bootstraps the nodes. `docs/library/service.md` in the repository shows a whole service.
 //!
 //! ```no_run
 //! use raft_node::{Replica, service};

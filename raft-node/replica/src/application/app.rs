@@ -25,7 +25,7 @@ use super::format;
 ///
 /// `apply` must not read a clock. Set [`USES_TIME`](Self::USES_TIME), and [`advance_time`](Self::advance_time) gets a time that
 /// is equal on all nodes and in each replay, and never goes back. It comes from the clocks of a majority, through the log.
-/// `docs/time.md` in the repository says how accurate it is.
+/// `docs/library/time.md` in the repository says how accurate it is.
 ///
 /// # Upgrades
 ///

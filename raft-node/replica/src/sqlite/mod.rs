@@ -1,8 +1,8 @@
 //! State in SQLite, for a [`Replica`] and for `Shards`. Needs the feature `sqlite`.
 //!
 //! Implement [`SqlApp`]: the migrations, and an `apply` that runs SQL. [`Sqlite`] makes a [`DiskApp`](crate::DiskApp) of it,
-//! with transactions, snapshots, restores, a checksum and queries beside the commands. `docs/sqlite.md` in the repository is
-//! the manual.
+//! with transactions, snapshots, restores, a checksum and queries beside the commands. `docs/library/sqlite.md` in the
+//! repository is the manual.
 //!
 //! ```
 //! # use raft_node_replica as raft_node;

@@ -1,4 +1,4 @@
-//! The job queue of docs/tutorial.md, with three nodes and a worker as processes.
+//! The job queue of docs/library/tutorial.md, with three nodes and a worker as processes.
 
 #[path = "../../../examples/queue.rs"]
 #[expect(dead_code, reason = "its `main` is not that of the tests")]

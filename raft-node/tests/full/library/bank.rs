@@ -1,4 +1,4 @@
-//! The example `bank` of `docs/sqlite.md`, with its SQLite database, on real nodes.
+//! The example `bank` of `docs/library/sqlite.md`, with its SQLite database, on real nodes.
 
 #[path = "../../../examples/bank.rs"]
 #[expect(dead_code, reason = "its `main` is not that of the tests")]

@@ -1,6 +1,6 @@
-//! docs/tutorial.md against the example that it explains.
+//! docs/library/tutorial.md against the example that it explains.
 
-const PAGE: &str = include_str!("../../../../docs/tutorial.md");
+const PAGE: &str = include_str!("../../../../docs/library/tutorial.md");
 const PROGRAM: &str = include_str!("../../../examples/queue.rs");
 
 #[test]

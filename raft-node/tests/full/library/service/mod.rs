@@ -1,4 +1,4 @@
-//! The example `ledger` of `docs/service.md`, as processes that only the program `raft-node` administers.
+//! The example `ledger`, as processes that only the program `raft-node` administers.
 
 #[path = "../../../../examples/ledger/app.rs"]
 #[expect(dead_code, reason = "the nodes run in processes of their own")]
