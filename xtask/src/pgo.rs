@@ -2,6 +2,9 @@
 //!
 //! A node sleeps several times for each write, and finds little of its code in the processor's caches and predictors
 //! when it wakes. With a profile the compiler puts the code that runs into one piece, and the rest out of the way.
+//!
+//! No profile is committed. A profile fits only one compiler and one state of the sources, and nothing would warn that
+//! a committed one is outdated.
 
 mod llvm;
 mod training;

@@ -1,4 +1,6 @@
 //! Requests from one node to another, with the node's own certificate.
+//!
+//! `Dialler` is the one place that knows how a node calls another: with which settings, certificate and cluster UUID.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -6,6 +6,8 @@
 //! change of its reader in the same way.
 //!
 //! A lineage lies on disks, encoded with postcard. Fields may be appended.
+//!
+//! A node of version 0.4.0 drops the lineage, and the cause of a gap is then unknown.
 
 use raft_core::{LogId, LogIndex, Term};
 use raft_node_api::ShardId;

@@ -1,4 +1,7 @@
 //! The handle through which a program uses its node.
+//!
+//! `Raft` stands for one group. Tasks wait on its `watch` instead of polling its status. Its `upkeep` runs a node's own
+//! work, such as the store's sweeps, on the state machine's thread.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;

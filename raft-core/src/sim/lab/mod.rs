@@ -2,6 +2,9 @@
 //!
 //! Harder than the original: Raft's safety properties are checked after every event, each seed is another run, and the
 //! seed also decides about the settings of the servers (see [`Variant`]).
+//!
+//! Lab 2A is in `elections.rs`, 2B in `agreement.rs`, 2C in `persistence.rs`, 2D in `snapshots.rs`, and 3A and 3B in
+//! `kv/scripts.rs`. `TESTS` lists all tests with the course's names.
 
 mod agreement;
 mod elections;

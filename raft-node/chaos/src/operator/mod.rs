@@ -6,6 +6,25 @@
 //! reach each other.
 //!
 //! `raft-node restore` and our own client do not exist in place of etcd, so [a short act](own_settings) comes first.
+//!
+//! Three nodes stay initial members with the state `new`, and the fourth lists only itself. A run fails if a node that
+//! must serve or exit has not done so within a minute, and with these violations:
+//!
+//! - `lost write`: a directory must keep each key that was read from it. At the end, each one that may have the last
+//!   copy of a key is forced and read, unless the operator has deleted it.
+//! - `clusters mix`: a directory changes its cluster only when it is forced. Once a cluster has begun, it gets no key
+//!   that another one has acknowledged.
+//! - `revision twice`: no two writes get the same revision in one line of descent, which is a cluster and all that is
+//!   recovered or restored from it.
+//! - `revision goes back`: a write is above all that its line of descent had acknowledged before the write began.
+//! - `both sides go on`: a forced or restored node and its former majority do not acknowledge 60 writes each, side by
+//!   side.
+//! - `second cluster`: empty initial members bootstrap only if all three are empty, or the operator has run
+//!   `new-cluster`. Even then they do not while a listed peer has data, and answers at least once a second.
+//! - `member stops`: a member of a cluster with a majority exits only if it was removed, if it refuses to be forced, if
+//!   another member was forced, or if it is a lone initial member that an older cluster with a leader lists. After a
+//!   restore at a member's address, only the side that was not serving first may exit. A recovered copy at another
+//!   address stops nobody. Only a removed member exits with code 0.
 
 mod incidents;
 mod judge;

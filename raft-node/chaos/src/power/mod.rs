@@ -4,6 +4,10 @@
 //! system on a loop device. A cut stops the process, shuts that file system down without a flush, kills the process, and
 //! mounts the file system again. There is a round for each file system and each store, with a cluster of its own: in a
 //! cluster with both engines, one engine would cover for the other.
+//!
+//! A round has at least six cuts: of a follower, the leader, a majority, all nodes, and all nodes again while they
+//! start. Repairs are off, since they would hide a loss. The cuts must lose the files that the scenario leaves
+//! unsynced. Mounts and loop devices are gone when the run ends, also after Ctrl-C or `kill -9`.
 
 mod commands;
 mod disk;

@@ -2,6 +2,17 @@
 //! lost and small disks are overwritten. After each [round](rounds) an [operator] applies the remedies that the nodes name.
 //!
 //! The nodes are further processes of this program, and each shard is a [store](crate::disk_app) on their disks.
+//!
+//! A run has each kind of round at least once, and fails if a fault has never struck. The following must hold:
+//!
+//! - Each shard's history is linearizable, and each shard has acknowledged a command.
+//! - On every copy, a command was applied once if it was acknowledged, never if it was refused, and otherwise at most
+//!   once.
+//! - A new generation has exactly what the surviving copy or the backup had, and all that was acknowledged afterwards,
+//!   also by a removed node.
+//! - Within a minute after a round or its last remedy, no node lists a problem, each node's copies and directories are
+//!   those of the map, and each shard takes a command. At the end `verify` agrees for each shard.
+//! - No node exits by itself or panics, and no copy fails.
 
 mod client;
 mod extras;

@@ -3,6 +3,8 @@
 //! The blocks are only in memory, and differ between nodes. A store that was opened or restored has one block, whose
 //! count is not known. [`Mvcc::count_block`] divides that block step by step, and later each block that has grown. Every
 //! change keeps the counts up to date. A count walks only those parts of its range that the blocks cannot answer for.
+//!
+//! A node also remembers how many keys are left after a page of a list, so that later pages need no count.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Bound::{Excluded, Included, Unbounded};

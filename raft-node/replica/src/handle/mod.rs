@@ -1,4 +1,17 @@
 //! The handle through which a program uses its replica.
+//!
+//! # The path of `Replica::submit`
+//!
+//! 1. The handle encodes the command, and decodes it again as a test. In the log, a command that cannot be decoded
+//!    would stop every node.
+//! 2. If the command needs a newer version of the application than the cluster requires so far, `peers/versions.rs`
+//!    asks all members, and proposes an entry that requires that version.
+//! 3. The pool of sessions, which a `Remote` uses too, gives the command a session and its next serial number.
+//! 4. The runtime's `cluster/route.rs` brings the command to the leader. For a forwarded command, the leader checks
+//!    that the sender is a member and, in `port/clients/forwarded.rs`, that the command can be decoded.
+//! 5. The command is committed. On each node, `machine/mod.rs` calls `App::apply` for a new serial number, and keeps
+//!    the reply. For a repeated serial number it returns the kept reply.
+//! 6. If no reply arrives, the pool goes back to step 4 with the same serial number, until the timeout.
 
 pub(crate) mod changes;
 pub(crate) mod leadership;

@@ -7,6 +7,17 @@
 //!
 //! If the application has [quick](crate::App::is_quick) commands, the node's loop serves a few short commands itself, which
 //! saves the way to the task and back. Otherwise the application's code never runs on the loop.
+//!
+//! # The path of `Remote::submit`
+//!
+//! 1. The `Remote` encodes the command in a session from its pool, and sends it to the node that probably leads.
+//! 2. The native port finds the group. For a shard, the home group's service names the copy here, or another node.
+//! 3. `clients/writes.rs` decodes the command, encodes it anew, and has `rights.rs` ask the application's closure. So
+//!    the log never gets a client's own bytes.
+//! 4. `application/owners.rs` checks that the session belongs to the name in the client's certificate.
+//! 5. The command gets its stamp, and is proposed with its batch. Only a command that has to wait, for the members'
+//!    versions or for its session's owner, gets a task.
+//! 6. The client's `retry.rs` judges the response, and after a failure may send the same bytes again.
 
 mod admin;
 mod forwarded;

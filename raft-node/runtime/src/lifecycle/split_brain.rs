@@ -3,6 +3,9 @@
 //! A refusal does not tell whether the other node's cluster has data, or was recovered from this node's. And a node with
 //! another id or name does not even complete the handshake of a peer. So in each *round* a node sends an inquiry to the
 //! address of each member that is not connected, or has not been admitted at that address yet.
+//!
+//! A node without a leader may have missed the removal of that member. So it stops for a recovered node without barring
+//! its own next start.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

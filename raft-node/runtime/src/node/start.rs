@@ -1,4 +1,13 @@
 //! Starts a node from its [`NodeSettings`]. Every node is started here, whichever builder has described it.
+//!
+//! A start has this order, so that a mistake in the settings changes nothing, and a slow start can be watched:
+//!
+//! 1. The certificate is checked. No file has changed yet.
+//! 2. `Repair::open` continues a repair that is under way, and may set files aside.
+//! 3. The application's monitoring opens its port. Probes hear that the node is starting.
+//! 4. The state machine is opened. `Node::launch` finishes an interrupted recovery, and opens the log and the
+//!    transport.
+//! 5. `LaunchedNode::serve` opens the native port. It returns once a one-node cluster has waited for former members.
 
 use std::sync::Arc;
 

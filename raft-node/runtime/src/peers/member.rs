@@ -1,5 +1,8 @@
 //! What the log holds of each member besides its id: address, name, a founder's identity, the founding id, and the
 //! founders.
+//!
+//! The fields after the name follow in that order, as far as they are known. How and when the cluster began comes last.
+//! Older versions ignore the bytes that they do not know.
 
 use std::collections::BTreeMap;
 use std::num::NonZeroU64;

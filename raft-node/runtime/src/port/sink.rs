@@ -1,5 +1,7 @@
 //! Where the replies of one connection are collected: the raft loop and the applier's thread put them in, the
 //! connection's writer takes them out, a batch at a time.
+//!
+//! Replies leave in the order in which they are ready, so the groups get no shares here.
 
 mod tracker;
 

@@ -1,6 +1,18 @@
 //! The tasks by which a node follows the map. Events drive them all, so an idle shard costs none of them any work.
 //!
 //! Each shard that concerns this node has a [keeper] of its own, so a slow shard holds up no other.
+//!
+//! # The path of a move
+//!
+//! 1. `placing.rs` submits the move to the home group. The map then wants the copy on the new node.
+//! 2. On the new node, a keeper opens an empty copy, which waits to be added.
+//! 3. At the shard's leader, `leader.rs` adds that copy as a learner. Once the learner has caught up, one change gives
+//!    it a vote and removes the old copy. The leader reports the committed members to the map, and the call returns.
+//! 4. On the old node, the keeper finds a report that omits its copy, and is no older than the copy's own membership.
+//!    The keeper closes the copy, and deletes it.
+//! 5. Commands that were in progress at the old copy continue in their sessions, at the nodes that `route.rs` names.
+//!
+//! A move to a node that is down waits for that node.
 
 mod keeper;
 mod leader;

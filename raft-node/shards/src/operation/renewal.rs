@@ -6,6 +6,11 @@
 //! 4. All nodes set their older copies aside, and the new group fills its other copies.
 //!
 //! Nothing changes an older copy before the commit point. If the call ends earlier, the node's keeper deletes the new group.
+//!
+//! The keeper first commits an empty command to the map, since the command of step 3 may still be under way.
+//!
+//! A recovery writes the file for step 2 from its own copy. A `DiskApp` gets the uncommitted end of that copy's log in
+//! a temporary database.
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;

@@ -1,5 +1,14 @@
 //! What a start in place of etcd does with its data directory, before the node runs: it converts etcd's data, founds a
 //! cluster or joins one, and so finds out which member of which cluster the node is.
+//!
+//! 1. `cli/etcd_flags` has translated etcd's settings into the `NodeConfig` that `raft-node serve` reads from its file.
+//! 2. The certificates are checked first, so that a wrong one leaves the directory unchanged. Then the directory is
+//!    locked, and an interrupted conversion or move is settled.
+//! 3. `data_dir.rs` classifies the directory, and `found.rs` gives the result to the runtime's plan. The node's own
+//!    data are resumed, and `convert.rs` converts etcd's. In an empty directory, `identity.rs` computes the id and the
+//!    cluster's name for the state `new`, and `join.rs` asks the members for them for the state `existing`.
+//! 4. `force.rs` carries out `--force-new-cluster`.
+//! 5. From here on the start is that of `raft-node serve`, with `member` as the data directory.
 
 // Each module imports only those above it.
 mod identity;

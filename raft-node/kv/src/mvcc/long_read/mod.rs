@@ -3,6 +3,11 @@
 //! The store only prepares such a read. It finds out which keys the read may look at, copies their records
 //! from the active buffer, and makes a [`View`] of all else. From then on no write, flush, sweep or restore concerns the
 //! read.
+//!
+//! The store first tries a range, or a transaction without writes, by itself. It gives up at about two dozen values or
+//! five hundred keys, and at once for an old revision or more than 16 operations. A buffer that only views still keep
+//! counts towards the memory for requests, once for all its readers. The ranges of a transaction that writes are never
+//! long reads: the applier reads them in one piece.
 
 mod list;
 mod txn;
