@@ -1,6 +1,6 @@
 //! The section "Where Raft is" of ARCHITECTURE.md names only code and tests that exist.
 //!
-//! Each name there is a link to its file. That file must have this name itself, or declare an item of this name.
+//! The page is packaged without the sources, so it has no links to them. The form of a name tells its file.
 
 use std::fs;
 use std::path::Path;
@@ -18,38 +18,46 @@ fn the_names_in_the_tables_exist() {
     let page = fs::read_to_string(root().join("ARCHITECTURE.md")).unwrap();
     let (_, rest) = page.split_once(HEADING).expect("ARCHITECTURE.md has the section");
     let section = rest.split("\n## ").next().unwrap();
-    assert!(section.contains("[`advance_commit`]("), "the tables have left the section");
-    let faults = faults(section, |path| fs::read_to_string(root().join(path)).ok());
+    assert!(section.contains("`leader::advance_commit`"), "the tables have left the section");
+    let faults = faults(section, |path| fs::read_to_string(root().join("raft-core").join(path)).ok());
     assert!(faults.is_empty(), "ARCHITECTURE.md is out of date:\n{}", faults.join("\n"));
 }
 
-/// What is wrong with the names in `text`. `read` returns the content of a file, if the file exists.
+/// What is wrong with the names in the tables of `text`, and with the file names in its prose. `read` returns the
+/// content of a file of `raft-core`, if the file exists.
 fn faults(text: &str, read: impl Fn(&str) -> Option<String>) -> Vec<String> {
     let mut faults = Vec::new();
     for line in text.lines() {
-        let parts: Vec<&str> = line.split('`').collect();
-        for pair in parts[1..].as_chunks::<2>().0 {
-            let name = pair[0];
-            let Some((path, _)) = pair[1].strip_prefix("](").and_then(|link| link.split_once(')')) else {
-                if line.starts_with('|') {
-                    faults.push(format!("`{name}` needs a link to its file"));
-                }
+        for name in line.split('`').skip(1).step_by(2) {
+            if !line.starts_with('|') && !is_file(name) {
                 continue;
-            };
-            match read(path) {
-                None => faults.push(format!("{path} does not exist")),
-                Some(_) if is_named(Path::new(path), name) => {}
-                Some(code) if code.parse().is_ok_and(|code| declares(code, name)) => {}
-                Some(_) => faults.push(format!("{path} has no `{name}`")),
+            }
+            let (path, item) = locate(name);
+            match (read(&path), item) {
+                (None, _) => faults.push(format!("{path} does not exist")),
+                (Some(_), None) => {}
+                (Some(code), Some(item)) if code.parse().is_ok_and(|code| declares(code, item)) => {}
+                (Some(_), Some(item)) => faults.push(format!("{path} has no `{item}`")),
             }
         }
     }
     faults
 }
 
-/// Whether `name` stands for the file itself. The test of a script has the file's name without the extension.
-fn is_named(path: &Path, name: &str) -> bool {
-    path.ends_with(name) || path.ends_with(format!("{name}.txt"))
+fn is_file(name: &str) -> bool {
+    Path::new(name).extension().is_some_and(|extension| extension == "rs")
+}
+
+/// The file that `name` stands for, and the item that this file must declare.
+fn locate(name: &str) -> (String, Option<&str>) {
+    match name.rsplit_once("::") {
+        Some((module, item)) if module.contains("::") => (format!("src/{}.rs", module.replace("::", "/")), Some(item)),
+        Some((module, item)) => (format!("src/raft/{module}.rs"), Some(item)),
+        None if is_file(name) => (format!("src/raft/{name}"), None),
+        None if name.starts_with("rule_") => ("tests/it/rules.rs".to_owned(), Some(name)),
+        None if name.starts_with("lab_") => ("src/sim/lab/mod.rs".to_owned(), Some(name)),
+        None => (format!("tests/scripts/{name}.txt"), None),
+    }
 }
 
 /// Whether `code` declares an item or a visible field with this `name`, or a lab test, whose names are strings.
@@ -64,7 +72,7 @@ fn declares(code: TokenStream, name: &str) -> bool {
             continue;
         }
         let word = token.to_string();
-        let is_declared = word == name && ["fn", "struct", "enum", "const", "pub"].contains(&before.as_str());
+        let is_declared = is_named(&word, name) && ["fn", "struct", "enum", "const", "pub"].contains(&before.as_str());
         if is_declared || word == format!("\"{name}\"") {
             return true;
         }
@@ -73,17 +81,26 @@ fn declares(code: TokenStream, name: &str) -> bool {
     false
 }
 
+/// The page shortens the name of a rule's test to its number, which is enough as a filter for `cargo test`.
+fn is_named(word: &str, name: &str) -> bool {
+    word == name || (name.starts_with("rule_") && word.starts_with(&format!("{name}_")))
+}
+
 #[test]
 fn a_name_that_is_gone_is_found() {
-    let code = "/// `old`\npub struct S { pub(crate) field: u8 } impl S { fn new() { old(); lab!(\"TestOne\"); } }";
-    let found = |text: &str| faults(text, |path| ["a.rs", "script.txt"].contains(&path).then(|| code.to_owned()));
-    for name in ["S", "field", "new", "TestOne", "a.rs"] {
-        assert_eq!(found(&format!("| [`{name}`](a.rs) |")), [""; 0], "{name}");
+    let code = "/// `old`\npub struct S { pub(crate) field: u8 } fn new_one() { old(); lab!(\"lab_a\"); } \
+                fn rule_12_holds() {}";
+    let files = ["src/raft/a.rs", "src/log/b.rs", "src/sim/lab/mod.rs", "tests/it/rules.rs", "tests/scripts/s.txt"];
+    let found = |text: &str| faults(text, |path| files.contains(&path).then(|| code.to_owned()));
+    for name in ["a::S", "a::field", "log::b::new_one", "lab_a", "rule_12", "s", "a.rs"] {
+        assert_eq!(found(&format!("| `{name}` |")), [""; 0], "{name}");
     }
-    assert_eq!(found("`prose` and [`script`](script.txt)"), [""; 0]);
+    assert_eq!(found("`prose`, `a.rs` and `b.rs`"), ["src/raft/b.rs does not exist"]);
     // Neither a comment nor a call declares a name.
-    assert_eq!(found("| [`new`](a.rs), [`old`](a.rs) |"), ["a.rs has no `old`"]);
-    assert_eq!(found("| [`a`](a.rs) |"), ["a.rs has no `a`"]);
-    assert_eq!(found("| [`new`](b.rs) |"), ["b.rs does not exist"]);
-    assert_eq!(found("| `new` |"), ["`new` needs a link to its file"]);
+    assert_eq!(found("| `a::new_one`, `a::old` |"), ["src/raft/a.rs has no `old`"]);
+    assert_eq!(found("| `a::new` |"), ["src/raft/a.rs has no `new`"]);
+    assert_eq!(found("| `rule_1` |"), ["tests/it/rules.rs has no `rule_1`"]);
+    assert_eq!(found("| `lab_b` |"), ["src/sim/lab/mod.rs has no `lab_b`"]);
+    assert_eq!(found("| `b::S` |"), ["src/raft/b.rs does not exist"]);
+    assert_eq!(found("| `new_one` |"), ["tests/scripts/new_one.txt does not exist"]);
 }

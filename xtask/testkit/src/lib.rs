@@ -1,4 +1,4 @@
-//! The fixtures that the tests of all crates share. `docs/writing-tests.md` says where a new test goes.
+//! The fixtures that the tests of all crates share. `docs/internals/writing-tests.md` says where a new test goes.
 //!
 //! A fixture that cannot do its job panics, and so fails the test.
 

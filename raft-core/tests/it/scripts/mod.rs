@@ -1,4 +1,6 @@
-//! Hard interleavings as text files, with the answer beside each command: see CONTRIBUTING.md for how to write one.
+//! Hard interleavings as text files, with the answer beside each command.
+//!
+//! `docs/internals/writing-tests.md` says how to write one.
 //!
 //! A script drives a cluster of real cores by hand: nothing arrives or times out unless a command says so, and after
 //! `disk N slow` nothing becomes durable either. After every step the guarantees of Raft are checked, so a script can
