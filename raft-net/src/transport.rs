@@ -70,6 +70,27 @@ pub enum Inbound {
 }
 
 /// Carries messages to the other nodes. See the [crate's contract](crate).
+///
+/// # A transport of your own
+///
+/// [`encode`](crate::encode) and [`decode`](crate::decode) convert messages to and from bytes. The transport has these
+/// duties:
+///
+/// - It authenticates the peers and keeps out nodes of other clusters, because the node believes the sender that a
+///   message names.
+/// - It delivers each message unchanged and for the same group, or not at all. `send` never blocks, so drop what does
+///   not fit.
+/// - **It passes on the sender's `data_dir`.** Read `storage.incarnation()` before you start a node, send the number
+///   with its messages or once for each connection, and put it into [`Inbound::Messages`]. The receiver then ignores a
+///   node that has lost its disk and returns under its old id. With a `data_dir` of 0 it cannot, so never reuse an id
+///   then: such a node could vote twice in a term.
+/// - It reports each connection that is made or lost with [`Inbound::LinkReset`], within a bounded time. Otherwise a
+///   sleeping group never notices that its leader has died.
+/// - It reaches the nodes that `set_peers` names. It also delivers messages of other nodes of the cluster, and the
+///   answers to them: a node that joins, or was away, does not know its leader yet.
+/// - It implements `send_snapshot` and `receive_snapshots` if the nodes have a data directory. Otherwise a member that
+///   is behind a compacted log never catches up. `snapshot::encode_snapshot_header` and
+///   `snapshot::decode_snapshot_header` convert a snapshot's header, with its checks.
 pub trait Transport: Send {
     /// Takes all `messages` and sends them, best effort, in order for each receiver and channel. Never blocks.
     fn send(&mut self, group: GroupId, messages: &mut Vec<Envelope>);

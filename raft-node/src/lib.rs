@@ -63,6 +63,28 @@
 //! [`Raft`] handle, or many of them on a [`Node`]. [`sessions`] and [`client`] belong to
 //! that layer. Below it are the protocol ([`raft_core`]), the log ([`raft_storage`]) and the transport ([`raft_net`]).
 //!
+//! Two names mean two types. `runtime::Raft` is the handle to a running group, and `raft_core::Raft` the protocol's
+//! state. `runtime::Refusal` says why a peer refuses this node, and `kv::Refusal` why the store refuses a command.
+//!
+//! # Crates
+//!
+//! This crate re-exports the others, and always compiles the key-value store. A program can depend on a part instead:
+//!
+//! | crate | contents | needs RocksDB |
+//! |---|---|---|
+//! | `raft-node-shards` | `Shards`; use it with `raft-node-replica` | yes |
+//! | `raft-node-replica` | `Replica` and its test cluster, with `NodeId`, `TlsIdentity` and `pki` | yes |
+//! | `raft-node-kv` | `KvStore`, and the rules for access to it | yes |
+//! | `raft-node-runtime` | `Raft`, `Node` and the `Service` for clients | yes |
+//! | `raft-node-remote` | `Remote` and `ShardsAdmin` | no |
+//! | `raft-node-client` | `Client` | no |
+//! | `raft-node-api` | `StateMachine`, sessions, the conformance test and the client protocol | no |
+//! | `raft-storage` | the durable log | yes |
+//! | `raft-net` | QUIC with mutual TLS, certificates and the wire format | no |
+//! | `raft-core` | the protocol without I/O, with ids and entries; with the feature `sim`, the simulator | no |
+//!
+//! `raft-node-cluster`, `raft-node-etcd` and `raft-node-etcd-proto` are internal, and have no stable API.
+//!
 //! # As a program
 //!
 //! The binary `raft-node` serves the replicated key-value store in [`kv`] to the clients in [`client`]; [`config`] is its

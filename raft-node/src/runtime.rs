@@ -87,6 +87,13 @@
 //!
 //! With [`sessions`](crate::sessions), a command whose outcome is unknown can be repeated, and takes effect once.
 //!
+//! # React to applied entries
+//!
+//! Give the state machine the sender of a channel, and send from `apply` without blocking. That happens on every node.
+//! After a restart, the entries since the last snapshot are announced again, and entries that arrive within a snapshot
+//! never are. So send the entry's index along, and let the receiver read the state anew after `restore`. Keep work that
+//! must not be lost in the state, until another command marks it as done.
+//!
 //! # Many groups
 //!
 //! [`Node::builder`] starts a node without groups. [`Node::create_group`] opens one, with its own [`StateMachine`], and

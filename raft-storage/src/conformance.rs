@@ -1,5 +1,8 @@
 //! What every [`Storage`] must do, as a suite of checks that any implementation can run.
 //!
+//! The suite checks the log, the incarnation and the initial members, also across restarts. It calls neither `delete`
+//! nor `vacate`. It cannot cut the power, so it does not notice a missing sync.
+//!
 //! ```
 //! use raft_storage::{MemoryStorage, conformance};
 //!

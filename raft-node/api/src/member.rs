@@ -9,6 +9,9 @@ use serde::{Deserialize, Serialize};
 /// not written are empty.
 ///
 /// Each node tells its peers its own address and name, and the leader writes them into the log.
+///
+/// Behind these fields the leader writes the identities of the initial members, and their list, which `decode` skips.
+/// Information in a format of your own stays as it is, but then a node forgets both at a restart, or never learns them.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MemberInfo {
     /// Where other nodes reach the member, `host:port`.

@@ -22,6 +22,8 @@ impl ShardId {
     }
 
     /// The Raft group of one generation of the shard. Generations count from 1, and a recovery begins a higher one.
+    ///
+    /// Its number is generation · 2^32 + shard, and names its directories. Logs call it `shard 3 (generation 1)`.
     pub fn group(self, generation: u32) -> GroupId {
         GroupId(u64::from(generation) << 32 | u64::from(self.0))
     }

@@ -49,6 +49,8 @@ pub trait StateMachine: Send + 'static {
     /// as applied and get no reply. A command that makes no sense is no error of the machine: it gets a reply that says
     /// so, the same on every node.
     ///
+    /// With a wrong number of replies, the callers get `OutcomeUnknown`, and the node logs an error.
+    ///
     /// # Errors
     /// The machine can go on no longer; its group stops.
     fn apply(&mut self, entries: &Entries, replies: &mut Replies) -> Result<(), Self::Error>;

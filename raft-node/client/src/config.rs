@@ -34,6 +34,9 @@ pub struct ClientConfig {
     /// Each client picks one at random, and stays with it. A read that fails there, or gets no answer within
     /// `attempt_timeout`, is repeated where writes go, in what is left of `timeout`. Later reads go to the next of these
     /// nodes, if there is one. Meanwhile the node that failed gets a copy of a read, once a second at most, until it answers.
+    ///
+    /// Stale reads may go back in time at such a switch. A node that is cut off keeps answering them, with ever older
+    /// data.
     pub read_from: BTreeSet<NodeId>,
     /// The largest answer that the client accepts, in bytes. 64 MiB by default.
     pub max_answer_bytes: usize,

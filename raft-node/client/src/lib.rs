@@ -5,6 +5,9 @@
 //! the leader by itself. Share one client among the tasks of a program: requests on one connection share packets, so a
 //! cluster serves more of them than if each had its own.
 //!
+//! Handshakes take the leader's time. If hundreds of clients start at once, spread their starts, or raise their
+//! timeout. Each page of a scan is consistent, but keys may change between pages.
+//!
 //! ```no_run
 //! use raft_core::NodeId;
 //! use raft_net::TlsIdentity;

@@ -33,6 +33,9 @@ pub trait ChangeSource: Send + Sync {
 }
 
 /// Reads what the cluster applies, in order, from any of its nodes. See [`Remote::changes_from`](crate::Remote::changes_from).
+///
+/// The client polls for up to 256 KiB of changes, and again only when it has read them, so a client that does not read
+/// costs the nodes nothing. Each poll is a linearizable read, and a reader that waits makes one a second.
 pub struct RemoteChanges<Command, Reply, Query = (), Answer = ()> {
     source: Arc<dyn ChangeSource>,
     reader: Reader,

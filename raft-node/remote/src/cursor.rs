@@ -23,6 +23,20 @@ const UNNAMED: u64 = 0;
 ///
 /// Store it as text, with `to_string` and `parse`, or with serde, which uses the same text. That has at most 120 ASCII
 /// characters and a checksum. Cursors have no order, and two that differ may name the same change.
+///
+/// | since the cursor was stored | the stream |
+/// |---|---|
+/// | only elections, membership changes, sessions and checksums | continues, also after a restart of all nodes |
+/// | a rolling restart, or a move of the shard | continues |
+/// | more changes than the nodes keep, or a change and then a restart of all nodes | has a gap: `NotKept` |
+/// | a restore or a recovery, to exactly the reader's state | continues |
+/// | the same, to a later state | has a gap: `NotKept` |
+/// | the same, to a state that lacks changes of the reader; or `begin_empty` | has a gap: `Undone` |
+///
+/// That also holds for a restore of a restore, and for a backup that is restored twice: a state remembers its last 64
+/// restores and recoveries. At another shard or cluster, even one with the same name and certificates, the stream fails
+/// with `ForeignCursor`. But between two clusters that descend from one, such as a drill and production, it has a gap:
+/// `Undone`.
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
 pub struct Cursor {
     pub(crate) shard: Option<ShardId>,

@@ -64,6 +64,8 @@ pub enum GapCause {
     #[error("the reader cannot decode the command or the reply of that change")]
     Undecodable,
     /// One change has more than 48 MiB, so it is sent to no other process.
+    ///
+    /// A node that restarts fetches neither that change nor earlier ones.
     #[error("that change is too large to be sent")]
     TooLarge,
 }

@@ -83,6 +83,38 @@ impl RemoteOptions {
 /// Clones share the connections, which close when the last clone is dropped. Share one `Remote` among the tasks of a
 /// program: their calls then travel together. Calls wait through elections and lost connections, and give up after the
 /// [timeout](RemoteOptions::timeout).
+///
+/// The client asks for the members every 2 s. If a node cannot answer a query or a poll, because it lacks
+/// `serve_clients` or `keep_changes` or cannot decode the query, the client asks the others. It follows a restore once
+/// the former cluster has stopped, if the new one has a node at an address that the client was given. Calls for a shard
+/// that is yet to be restored wait. The client does not follow a new cluster of shards in which no restore was begun.
+///
+/// # Limits
+///
+/// The leader decodes each command and writes the log entry itself, so a client can put nothing else into the log. A
+/// session belongs to the name in the certificate. Clients with one name trust each other, and share the limits *by
+/// name*.
+///
+/// | what | limit | beyond it |
+/// |---|---|---|
+/// | a command | 8 MiB, nested 100 levels deep | refused |
+/// | a command with the fields that its client has left out | 8 times the bytes sent, plus 4 KiB | refused |
+/// | a reply | just under 64 MiB | `ReplyLost` |
+/// | a query | 64 KiB, nested 100 levels deep | refused |
+/// | an answer | 32 MiB | refused |
+/// | commands in progress of one `Remote`, each in a session | 1024 | they wait |
+/// | calls in progress at a node, by name | 16 384, and 64 MiB not yet proposed or answered | they wait |
+/// | queries that run at a node, by name | 4 | they wait, as do that name's polls for changes |
+/// | background queries at a node, its own included | 64 | they wait |
+/// | new sessions, by name | 2000 at once, then 200 a second | commands wait |
+/// | answers that a connection has not taken | 16 MiB | no more queries run for it |
+/// | connections of clients at a node | 1024 | closed |
+///
+/// The cluster keeps the 10 000 most recently used sessions. A client whose session was dropped opens another. Only a
+/// command that is being retried at that moment ends with `OutcomeUnknown`, which the limit on new sessions makes rare.
+///
+/// A command is decoded before the closure of `serve_clients` sees it. A list in it may have an item for each byte, so
+/// box the large variants of its items.
 pub struct Remote<Command, Reply, Query = (), Answer = ()> {
     inner: Arc<Inner>,
     commands: PhantomData<fn(Command) -> Reply>,

@@ -82,6 +82,9 @@ impl<A: Replicated> ReplicaBuilder<A> {
     /// The closure and the [`Queries`](crate::Queries) run on the Tokio runtime that starts the node, and must be short. A command is
     /// decided again each time that it is sent. After a panic the call is refused, and the node goes on. For a
     /// [quick](crate::App::is_quick) command, the closure may run on the node's event loop, and must not block.
+    ///
+    /// A denial is final at any node, and leaves a line in the audit log. If a right is withdrawn between two attempts,
+    /// the outcome of the command is unknown. A node without this setting refuses a client's commands while it leads.
     pub fn serve_clients(
         mut self,
         allows: impl Fn(&str, Call<'_, A::Command, <A::State as TryQueries>::Query>) -> bool + Send + Sync + 'static,

@@ -159,6 +159,11 @@ macro_rules! replica_setters {
         ///
         /// A change counts with its command, its reply, its events and 192 bytes more. The newest change is kept whatever its
         /// size is. Each shard has this limit for itself. With 0, the default, 32 MiB are kept while this node has a reader.
+        ///
+        /// A node fetches for 16 shards at a time, also after it was sent a snapshot, and waits 5 s for a member that
+        /// is down. In a move of a shard and in `replace_member`, the new copy fetches the changes before the old one
+        /// is removed. After all copies were down at once, the changes up to their snapshots are gone, or up to the
+        /// last commit of a `DiskApp`. So are the changes before a restore or a recovery.
         pub fn keep_changes(mut self, bytes: usize) -> Self {
             self.replica.kept_change_bytes = bytes;
             self

@@ -215,6 +215,9 @@ impl Raft {
     /// A node that joins should be named with its identity, too ([`Status::identity`] on the new node, which was started
     /// with [`join`](crate::Builder::join)). Otherwise the first node that answers under its id is the member.
     ///
+    /// With a transport that passes on no `data_dir`, such a member campaigns only if it has heard a leader since its
+    /// start.
+    ///
     /// The change goes on if the caller stops waiting.
     ///
     /// # Errors
@@ -236,6 +239,10 @@ impl Raft {
     ///
     /// Waits for as long as the node takes to catch up, which may be for ever: put a timeout around the call. That needs a
     /// Tokio runtime with a timer.
+    ///
+    /// A node that was not started to join cannot be added. The error is `FoundedApart`, or `Silent` if the node
+    /// refuses the connection because it has another cluster UUID. If the node has joined another group with this id,
+    /// the promotion fails instead: remove the learner.
     ///
     /// # Errors
     /// As for [`change_membership`](Self::change_membership). The node may have become a learner. Repeating the call at

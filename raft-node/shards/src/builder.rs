@@ -75,6 +75,16 @@ impl<A: Replicated> ShardsBuilder<A> {
 
     /// Names what this node shares with others that may fail together with it, such as a machine or a rack. The copies of a shard go to
     /// different zones. A name has up to 63 letters, digits, `-`, `_` or `.`. By default a node shares a zone with no other.
+    ///
+    /// To use many cores, run several nodes on each machine, with the machine as their zone. All nodes vote in the home
+    /// group, whatever their zones are, so its leader logs a warning if the loss of one zone would cost that group its
+    /// quorum. More nodes on a machine have these costs:
+    ///
+    /// - The same commands take more and smaller syncs, and fewer messages share a packet.
+    /// - Each node has its own caches, write buffers and rate of catch-up, and sizes its budget for the log as if the
+    ///   disk were its own.
+    /// - The cluster's connections grow with the square of the nodes, and each node stores every change of the map.
+    /// - More of the commands from inside a node are forwarded. A `Remote` sends its commands to the leader.
     pub fn zone(self, zone: impl Into<String>) -> Self {
         ShardsBuilder { zone: Some(zone.into()), ..self }
     }
@@ -88,6 +98,13 @@ impl<A: Replicated> ShardsBuilder<A> {
     ///
     /// A cluster that has shards can adopt the setting in a rolling restart. A node whose number contradicts those shards
     /// [stops](Shards::stopped) before it serves a call.
+    ///
+    /// For that, the cluster must have exactly the shards 0 to `count` − 1, apart from deleted ones. Add the setting to
+    /// the nodes, and then to the clients. A node can go back to the former program until the last one has restarted.
+    /// Create no shard meanwhile, since a node compares its number with the shards only at its start.
+    ///
+    /// A client without a number, such as `raft-node`, is served unchecked. A backup without a number is restored if it
+    /// has exactly those shards; `restore_shard` also takes one that lacks some.
     pub fn shard_count(mut self, count: u32) -> Self {
         self.replica.shard_count = Some(count);
         self

@@ -111,6 +111,10 @@ impl<A: Replicated> Shards<A> {
 
     /// What this node found wrong with shards at its last check, the worst first. It checks once a second. Some
     /// troubles concern its own copies, so ask every node.
+    ///
+    /// The check uses the map, the connections and the node's own copies, so it wakes no shard that sleeps. The node
+    /// also asks eight other nodes a second which of their copies have failed or are empty; such a copy does not count
+    /// as running. A node that gets no map lists only the troubles of its own copies.
     pub fn troubles(&self) -> Vec<(ShardId, Trouble)> {
         self.findings.lock().troubles.clone()
     }

@@ -14,6 +14,11 @@ use crate::placement;
 /// A call of these changes the map, and then waits for the nodes. They go on even if the caller or its node is gone, and
 /// each call can be repeated, on any node. A call gives up waiting when the map has not changed for the
 /// [timeout](crate::ShardsBuilder::timeout), with [`ReplicaError::OutcomeUnknown`].
+///
+/// A move ends when the new copy has the shard's data on its disk, and the shard has committed the change. Only then is
+/// the old copy deleted. A move to a node whose program is too old for the shard waits until that node is upgraded. A
+/// node that is down gets a copy from `create`, `restore` or `drain` only if the others are too few, even if it is the
+/// last of its zone.
 impl<A: Replicated> Shards<A> {
     /// Deletes a shard for good. Each node deletes its copy as soon as it has the new map, which the call does not wait for.
     ///

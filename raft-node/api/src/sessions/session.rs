@@ -38,6 +38,8 @@ pub enum SessionError<E: std::error::Error + 'static> {
 /// sessions.
 ///
 /// A session belongs to the replicated state, and to no node: the next command, or a retry, may go to another node.
+///
+/// This value does not survive its process. If the session expires before a retry, the outcome stays unknown.
 #[derive(Debug)]
 pub struct Session {
     id: u64,

@@ -43,6 +43,10 @@ const WAIT: Duration = Duration::from_mins(10);
 /// needs the client's files. If the node is lost, another one takes the call over. But a call that gives up data is never
 /// repeated: `repair_copy`, `recover`, `recover_from_older_copy`, `begin_empty`, `restore_shard` and `discard_older_copies`.
 ///
+/// A node counts as lost when it restarts, or is silent for 30 s. A call is taken over at most four times. A backup or
+/// a restore ends 30 s after its node has asked in vain for the client. A node carries out at most 64 calls at a time,
+/// and writes one audit line when it starts or denies one.
+///
 /// # Errors
 /// Each call has the errors of that method, and these:
 ///
@@ -218,6 +222,9 @@ impl ShardsAdmin {
     ///
     /// Returns the shards that were left to restore. There are none if the cluster was restored from this backup before: the
     /// call never takes a shard back that has copies.
+    ///
+    /// An upload fails rather than take the space that is reserved for the log. The node deletes the file after its
+    /// use, after 30 s without a further piece, or at its next start. It carries out at most four restores at a time.
     pub async fn restore(&self, folder: impl AsRef<Path>) -> Result<Vec<ShardId>, ReplicaError> {
         self.load(Operation::Restore { copies: None }, folder.as_ref(), None).await
     }

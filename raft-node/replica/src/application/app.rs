@@ -109,6 +109,11 @@ pub trait App: Serialize + DeserializeOwned + Send + Sync + 'static {
     ///
     /// Once one command was quick, the loop also decodes short commands, to ask about them. For those that are quick it calls
     /// [`needs`](Self::needs) and the closure of [`serve_clients`](crate::ReplicaBuilder::serve_clients), which must not block.
+    ///
+    /// The loop leaves a batch to an applier thread if a deadline is due, or the batch has more than 64 KiB or a
+    /// command that is not quick. It also does so during a snapshot, a background checksum or a background query.
+    ///
+    /// An insert into a large `HashMap` is not quick, since it may rehash the map. A `DiskApp` has no quick commands.
     fn is_quick(command: &Self::Command) -> bool {
         let _ = command;
         false
@@ -142,6 +147,9 @@ pub trait App: Serialize + DeserializeOwned + Send + Sync + 'static {
     ///
     /// Without [`USES_TIME`](Self::USES_TIME) no deadline is ever met. The first one is then logged as an error, and fails
     /// `/health` and a [`TestCluster`](crate::testing::TestCluster).
+    ///
+    /// `check_disk_app` panics then, too. `/readyz` and `/livez` still pass, since neither another node nor a restart
+    /// would help. Once the time is switched on, deadlines that were computed from a time of zero are due at once.
     fn next_deadline(&self) -> Option<Duration> {
         None
     }
@@ -151,6 +159,9 @@ pub trait App: Serialize + DeserializeOwned + Send + Sync + 'static {
     ///
     /// This is called right before each `advance_time` on a node that records its changes, so it must be cheap. The result
     /// must depend on the state and `now` alone. It is not stored. A panic stops the node.
+    ///
+    /// Events can be added without a new `VERSION`. They are missing from the changes of nodes that run the older
+    /// program.
     fn deadline_events(&self, now: Duration) -> Vec<impl Serialize> {
         let _ = now;
         Vec::<()>::new()
@@ -163,6 +174,9 @@ pub trait App: Serialize + DeserializeOwned + Send + Sync + 'static {
     /// while commands go on. With `None`, the default, commands wait for them.
     ///
     /// While the copy lives, `Arc::make_mut` clones all that is behind the `Arc`. So split a large collection into many.
+    ///
+    /// What commands change meanwhile is in memory twice. The format of snapshots stays, so a running application can
+    /// add this.
     fn cheap_copy(&self) -> Option<Self> {
         None
     }

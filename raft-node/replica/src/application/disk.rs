@@ -178,6 +178,10 @@ pub trait DiskApp: Send + 'static {
     /// Replaces the whole state, within the transaction, by what a [`snapshot`](Self::snapshot) has written in any version
     /// of the program. Records may stay or go.
     ///
+    /// A restore is atomic, so it needs space for the old and the new state. If a snapshot is a copy of the database's
+    /// file, write that copy under another name here. `commit` then adds the records to it, syncs it, and renames it
+    /// into place.
+    ///
     /// # Errors
     /// The node stops, or does not start.
     fn restore(&mut self, data: &mut dyn Read) -> Result<(), AppError>;

@@ -295,6 +295,8 @@ impl<A: Replicated> Replica<A> {
     ///
     /// The timeout applies to a member that lags. A member that has begun its checksum gets all the time that it needs.
     ///
+    /// A node that has just started computes no checksum until it has caught up. A node that differs keeps running.
+    ///
     /// # Errors
     /// [`VerifyError`] names the members that differ, or that were not compared.
     pub async fn verify(&self) -> Result<LogIndex, VerifyError> {

@@ -134,6 +134,8 @@ pub enum Admin {
     /// Takes a backup, **which shows the whole state**.
     Backup,
     /// Reads the placement of shards, or a node's troubles with their details, which may quote the application's data.
+    ///
+    /// The program `raft-node` also needs this for `shards backup --local`, and for the default of `--copies`.
     Inspect,
     /// Creates a shard.
     CreateShard,

@@ -33,6 +33,59 @@
 //! # })?;
 //! # Ok::<(), Box<dyn std::error::Error>>(())
 //! ```
+//!
+//! # Errors of `apply`
+//!
+//! Each command runs in a savepoint. What an error does depends on its code:
+//!
+//! - **The data**: a constraint, a missing row, a value of the wrong type or size, malformed JSON, an integer overflow,
+//!   or forbidden SQL. Every node rolls the command back. The caller gets `Refused`, and the stream of changes leaves
+//!   the command out.
+//! - **A faulty statement**, such as a missing table or column. The same happens if the database has all migrations of
+//!   the program. Otherwise the node stops, since an older program may have applied the command. Deploy an `apply` that
+//!   handles the command; nothing is lost.
+//! - **Any other code**, such as a full disk, an I/O error or corruption. This node stops, and its next start continues
+//!   from the last commit.
+//!
+//! A rollback is the command's effect, and a replay must repeat it. So once a release has rolled commands back, make
+//! them succeed only from a new version on.
+//!
+//! # Forbidden SQL
+//!
+//! These fail in `apply`, in `advance_time` and in migrations:
+//!
+//! - Random numbers and the clock, also as a column's default, because the nodes would differ.
+//! - A rowid of 2^63 − 2^32 or more, because at the limit SQLite chooses new rowids at random.
+//! - `BEGIN`, `COMMIT` and `ROLLBACK`, because a batch of commands is one transaction.
+//! - Deferred foreign keys, `ON CONFLICT ROLLBACK` and `RAISE(ROLLBACK)` in a migration, because one command would fail
+//!   its whole batch.
+//! - `ATTACH`, temporary tables, and pragmas that do not describe the schema, because they are not replicated.
+//! - Changes to the library's tables, `raft_records` and `raft_migrations`.
+//!
+//! `INSERT OR ROLLBACK` and `UPDATE OR ROLLBACK` are noticed only at a conflict, and then stop the node. So does a
+//! command that inserts the rowid 2^63 − 1 and then an automatic one into an `AUTOINCREMENT` table. Each command begins
+//! with `last_insert_rowid()` at 0 and `changes()` at 1. `verify` compares the schema and the rows of all nodes.
+//!
+//! # Migrations
+//!
+//! - Foreign keys are off during a migration, and are checked after it. So a table can be rebuilt, and
+//!   `ON DELETE CASCADE` does not fire. The rows that a migration changes are not in the stream of changes.
+//! - A node tries pending migrations at its start, on the data that it has. If that fails only because the node is
+//!   behind, let the old program catch up, or replace the node.
+//! - If the agreed time is on already, `advance_time`, `next_deadline` and `deadline_events` meet the old schema during
+//!   an upgrade, and an error there stops the node. An upgrade that brings the time migrates first.
+//! - Each shard migrates by itself. An older backup is migrated after its restore, and a newer one is refused.
+//!
+//! # Files and limits
+//!
+//! - The database is in WAL mode, and a commit does not sync. The node syncs before it compacts the Raft log, which
+//!   repeats what a power failure has undone.
+//! - The WAL is checkpointed at 4 MiB, and truncated when the Raft log is compacted. It grows while a snapshot, a
+//!   checksum or a query holds an older state, and is truncated afterwards.
+//! - A snapshot or a backup is a copy of the file, which **may hold deleted data** in its free pages. It is made in the
+//!   background, and needs free space for one more copy. A restore needs space for two.
+//! - All databases of a process share at most 512 idle connections, or a twelfth of the limit of open files if that is
+//!   less. Each has up to three files and 1 MiB of cache. An idle shard needs none.
 
 // Each module imports only those above it.
 mod app;

@@ -2,6 +2,18 @@
 //!
 //! The leader puts a [stamp] on each command. The agreed time is the highest stamp in the log so far. So a
 //! single stamp that is ahead would stay for good, and the leader takes its stamps from the clocks of a majority.
+//!
+//! - Each node asks the voters for their clocks twice a second. The *majority's time* is the highest time that the
+//!   clocks of a majority have reached. A command gets that time when it arrives at the leader, or the leader's own
+//!   time if that is at most a quarter of a second later.
+//! - A leader stamps only if it has heard a majority within the last 5 s, and commands wait for that. They never wait
+//!   for the clocks to agree. If the first clocks that a node hears after its start differ, it gives the other voters 2
+//!   s.
+//! - When a deadline has come, the leader writes an entry with only a stamp, at most once in 10 ms. An idle application
+//!   without a deadline causes no entries.
+//! - The exception is an agreed time that is more than a second ahead of the majority's. The leader then logs the time
+//!   twice a second, so that a restart does not begin a timeout anew, but delays it by about half a second at most.
+//!   After a restart of all nodes, the time without a leader is added to that.
 
 mod estimate;
 mod round;

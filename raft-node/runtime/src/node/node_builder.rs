@@ -61,6 +61,9 @@ impl NodeBuilder {
     /// - The node can [`scrub`](Self::scrub) its files.
     ///
     /// The home group does not [sleep](GroupOptions::quiesce). Give all nodes a home group, or none.
+    ///
+    /// Add a new node to the home group first. To give a running cluster a home group, restart all its nodes with one.
+    /// Until that group has committed a cluster UUID, the restarted nodes take no part in the other groups.
     pub fn home_group<M: StateMachine>(mut self, machine: M, options: GroupOptions) -> Self {
         self.home = Some(Box::new(machine));
         self.node.home = options;

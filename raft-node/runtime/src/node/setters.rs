@@ -74,6 +74,11 @@ macro_rules! node_setters {
         /// member that lacks those entries then gets a snapshot.
         ///
         /// The log's files are larger than its entries: allow three times as much.
+        ///
+        /// The default follows the size that the disk has at the start. The size of a `DiskApp`'s state is that of its
+        /// last snapshot, and 0 without one. After a compaction for the budget, a group has one snapshot file, and none
+        /// to fall back on. A node that is short of space also compacts, once a second, each log that has an eighth of
+        /// the size of its snapshot.
         pub fn max_log_bytes(mut self, bytes: u64) -> Self {
             self.node.max_log_bytes = Some(bytes);
             self

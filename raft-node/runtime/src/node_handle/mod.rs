@@ -31,6 +31,12 @@ use crate::workers::chores::Deletion;
 /// Its groups share one log (writes of all groups that come at the same time cost one sync), one connection to each other node, one timer, and the threads of
 /// the node. Each has its own state machine, members, leader and snapshots.
 ///
+/// A follower that is far behind gets `catch_up_bytes_per_second` from all leaders together. Each node sends a fixed
+/// share of that rate, even if no other node sends: a half among three members, and a quarter among five.
+///
+/// A node that has lost its disk is admitted again only after it was removed from all of its groups, or replaced in the
+/// home group. Each group that still has its former disk ignores it.
+///
 /// ```
 /// use raft_core::{GroupId, NodeId};
 /// use raft_net::{TlsIdentity, pki};
@@ -253,6 +259,9 @@ impl Node {
     /// The node keeps its term, its vote and the id of its last entry. To let the group return, open it with an empty
     /// state machine and [`join(true)`](GroupOptions::join), and add the node as any other. Until the new log is as
     /// up-to-date as the deleted one, the node does not stand for election, nor vote for a log that is less so.
+    ///
+    /// So voters that were deleted by mistake can return, and elect a copy that has all their entries. If no such copy
+    /// is left, the group has no leader until it is recovered.
     ///
     /// Once this future has been polled, the node itself does the work. After a crash or an error, call this again to
     /// finish the deletion. On a storage of your own that lacks [`vacate`](raft_storage::Storage::vacate), it is final.

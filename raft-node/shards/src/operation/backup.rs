@@ -76,6 +76,12 @@ impl<A: Replicated> Shards<A> {
     /// Each shard has every command that was acknowledged before the call, and is at its own index. So a backup is no
     /// picture of all shards at one moment.
     ///
+    /// The directory has a file `shard-ID` for each shard, and only its owner may read it. Its file `map` has each
+    /// shard's number of copies and checksum, the ids of deleted shards and the number of shards, but names no nodes.
+    /// The directory is written as `NAME.part`, checked, and then renamed; the next backup to that name replaces what
+    /// an interrupted one has left. The shards are streamed one after the other, which needs no space at the other
+    /// nodes.
+    ///
     /// # Errors
     /// [`ReplicaError::Refused`] if the folder exists or cannot be written, a shard is deleted meanwhile, a restore is
     /// unfinished, or a node has a shard that the map lacks.
@@ -126,6 +132,8 @@ impl<A: Replicated> Shards<A> {
     ///
     /// Each copy is closed while it is written, with its whole log. **So the backup may lack acknowledged commands, and have
     /// some that were never committed.** Of two backups of a shard, that with the higher [`last`](Backup::last) has more.
+    ///
+    /// For an administrator's client, the node needs space for the backup of one copy at a time.
     ///
     /// # Errors
     /// [`ReplicaError::Refused`] if the folder exists or cannot be written, or a copy cannot be read. The error names its shard.

@@ -27,6 +27,9 @@ impl<A: Replicated> Shards<A> {
     /// The copies go to nodes that run, in different zones, and with the fewest copies. Three survive the loss of one node.
     /// If most of the chosen nodes fail before the shard has had a leader, this call or a repeated one places it anew.
     ///
+    /// A new shard switches the agreed time on, and accepts a command that needs a newer version, only once all its
+    /// nodes answer.
+    ///
     /// # Errors
     /// [`ReplicaError::Refused`] if there are too few nodes, or the id is that of a deleted shard, of one with another
     /// number of copies, or outside the [number of shards](crate::ShardsBuilder::shard_count).

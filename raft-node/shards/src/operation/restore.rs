@@ -38,6 +38,8 @@ impl<A: Replicated> Shards<A> {
     ///
     /// After an interruption, repeat the call. It does what is left, and changes no shard that has been restored.
     ///
+    /// Four shards are restored at a time. Until the restore is finished, `create` refuses the ids in the backup.
+    ///
     /// In a cluster that has the ids, the call restores only the shards that [have lost all copies](Trouble::NoCopies).
     ///
     /// # Errors
