@@ -24,6 +24,10 @@ use super::{AuthorityArgs, CertCommand, Done, OutArgs, cert, output, parse_days,
 /// The data directory in a node's folder.
 const DATA_DIR: &str = "data";
 
+/// Follows the next steps. It is left out for files with `[etcd]`, which only the key-value server takes.
+const FOR_SERVICE: &str =
+    "For a service built on the library, start your own program with that file in place of `raft-node serve`.";
+
 const JOIN: &str = "\
 # With an empty data directory the node waits for `raft-node new-cluster`, or to be added to a cluster.
 join = true
@@ -33,7 +37,7 @@ const TCP: &str = "\
 tcp = true
 ";
 const CRL: &str = "\
-# `raft-node cert revoke` writes a new list. Copy that over this file; no restart is needed.
+# `raft-node cert revoke` writes a new CRL. Copy that over this file; no restart is needed.
 crl = \"crl.pem\"
 ";
 const RETENTION: &str = "
@@ -59,10 +63,10 @@ struct ClusterArgs {
     /// A node's id, and where the other nodes and the clients reach it. Give this for each node
     #[arg(long = "node", value_name = "ID=HOST:PORT", required = true, num_args = 1.., value_delimiter = ',', value_parser = parse_node)]
     nodes: Vec<(u64, String)>,
-    /// Folder to write into, which must be new or empty
+    /// Directory to write into, which must be new or empty
     #[arg(long, value_name = "DIR")]
     out: PathBuf,
-    /// How many days the certificates are valid: 90, 90d or 1y. Their authority is valid for ten years at least
+    /// How many days the certificates are valid: 90, 90d or 1y. The CA is valid for ten years at least
     #[arg(long, default_value_t = values::DAYS, value_parser = parse_days)]
     days: u32,
     /// Serve etcd's v3 API too, with TLS, at this TCP port; further nodes on the same host take the ports after it.
@@ -86,9 +90,9 @@ fn begin(args: &ClusterArgs) -> Result<Done> {
     let out = args.out.display();
     let made = durable::create_dir_all(&args.out, 0o700);
     let mut found =
-        made.and_then(|()| fs::read_dir(&args.out)).with_context(|| format!("cannot use {out} as a folder"))?;
+        made.and_then(|()| fs::read_dir(&args.out)).with_context(|| format!("cannot use {out} as a directory"))?;
     if found.any(|entry| !entry.is_ok_and(|entry| entry.file_name() == "lost+found")) {
-        bail!("{out} exists and is not empty; nothing was written. Give --out a new folder");
+        bail!("{out} exists and is not empty; nothing was written\ngive --out a new directory");
     }
     let mut made = Vec::new();
     if let Err(error) = write(args, &nodes, &etcd, &mut made) {
@@ -100,14 +104,16 @@ fn begin(args: &ClusterArgs) -> Result<Done> {
     let node = |(id, address)| [path(&format!("node-{id}")), format!("node {id}, at {address}")];
     let mut rows: Vec<_> = nodes.iter().map(node).collect();
     rows.push([path("client"), format!("the client `{CLIENT}`")]);
-    rows.push([path("ca"), "the certificate authority: keep it secret".to_owned()]);
+    rows.push([path("ca"), "the CA: keep it secret".to_owned()]);
     output::columns(&rows)?;
     output::text(&format!(
-        "\nMove each node's folder to its machine, and run there: raft-node serve --config FOLDER/node.toml\n\
+        "\nMove each node's directory to its machine, and run there: raft-node serve --config DIR/node.toml\n\
          Then, once: raft-node new-cluster --config {}",
         output::quoted(&args.out.join("client/client.toml"))
     ))?;
-    if !etcd.is_empty() {
+    if etcd.is_empty() {
+        output::text(FOR_SERVICE)?;
+    } else {
         let urls: Vec<_> = etcd.values().map(|address| format!("https://{address}")).collect();
         let [ca, cert, key] = ["ca.pem".to_owned(), format!("client-{CLIENT}.pem"), format!("client-{CLIENT}.key")]
             .map(|name| output::quoted(&args.out.join("client").join(name)));

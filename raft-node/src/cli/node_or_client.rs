@@ -5,7 +5,7 @@ use std::path::PathBuf;
 
 use anyhow::{Result, bail, ensure};
 use raft_node::client::ClientConfig;
-use raft_node::config::flags::{Variables, read_text};
+use raft_node::config::flags::{Variables, read_text, strict_toml};
 use raft_node::config::{ClientFile, ConfigError, NodeConfig, Overrides};
 
 use super::{ClientArgs, OfflineArgs, commands};
@@ -36,7 +36,7 @@ impl NodeOrClient {
         }
         if let Some(dir) = &node.data_dir {
             bail!(
-                "{} has no data of a member that was started as etcd. For any other node, give its file with --config",
+                "{} has no data of a member in etcd mode\nfor any other node, give its file with --config",
                 dir.display()
             );
         }
@@ -65,6 +65,6 @@ fn variable(name: &str) -> Option<PathBuf> {
 }
 
 fn is_of_client(text: &str) -> bool {
-    let Ok(table) = text.trim_start_matches('\u{feff}').parse::<toml::Table>() else { return false };
+    let Ok(table) = strict_toml(text).parse::<toml_edit::DocumentMut>() else { return false };
     !table.contains_key("node") && (table.contains_key("nodes") || table.contains_key("cluster"))
 }

@@ -47,7 +47,7 @@ pub mod flags {
 
     pub use super::etcd::{MAX_CONNECTIONS, MAX_REQUEST_BYTES};
     pub use super::path::{check_path, is_descriptor, is_stream};
-    pub use super::text::{is_key_material, read as read_text, visible};
+    pub use super::text::{is_key_material, read as read_text, strict_toml, visible};
     pub use super::value::parse_time;
     pub use super::variables::Variables;
 }

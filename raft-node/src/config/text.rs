@@ -3,12 +3,14 @@
 //! No message quotes a line of the file: it may be a private key that was given by mistake.
 
 use std::char::REPLACEMENT_CHARACTER;
+use std::cmp::Reverse;
 use std::fs::File;
 use std::io::{self, Read as _};
 use std::os::fd::AsFd as _;
 use std::path::Path;
 
 use raft_node_runtime::cluster::address::{PLACEHOLDER, has_placeholder};
+use toml::Spanned;
 use toml::de::{DeTable, DeValue};
 
 use super::variables::{self, Naming};
@@ -45,11 +47,37 @@ pub fn read(path: &Path) -> io::Result<String> {
     Ok(text.into_owned())
 }
 
+/// Rewrites what our files may have beyond TOML: a byte order mark, any kind of line end, and integers from 2^63 on,
+/// which become text. Settings, comments and line numbers stay, and so do errors.
+pub fn strict_toml(text: &str) -> String {
+    let mut text = text.trim_start_matches('\u{feff}').replace("\r\n", "\n").replace('\r', "\n");
+    let mut large: Vec<_> =
+        DeTable::parse(&text).map_or_default(|table| table.get_ref().values().flat_map(large_integers).collect());
+    large.sort_by_key(|number| Reverse(number.span().start));
+    for number in large {
+        text.replace_range(number.span(), &format!("\"{}\"", number.get_ref()));
+    }
+    text
+}
+
+/// The integers from 2^63 on that are anywhere in `value`.
+fn large_integers(value: &Spanned<DeValue<'_>>) -> Vec<Spanned<u64>> {
+    match value.get_ref() {
+        DeValue::Integer(number) => match u64::from_str_radix(number.as_str(), number.radix()) {
+            Ok(large) if i64::try_from(large).is_err() => vec![Spanned::new(value.span(), large)],
+            _ => Vec::new(),
+        },
+        DeValue::Array(items) => items.iter().flat_map(large_integers).collect(),
+        DeValue::Table(table) => table.values().flat_map(large_integers).collect(),
+        _ => Vec::new(),
+    }
+}
+
 impl Source<'_> {
     /// Parses a file, with the variables in place of its keys. The error names line, key, cause and remedy.
     pub(super) fn parse<T: Content>(&self, text: &str) -> Result<T, ConfigError> {
         let in_file = |message: String| ConfigError::Parse { path: self.origin(), message: visible(&message) };
-        let text = text.trim_start_matches('\u{feff}').replace("\r\n", "\n").replace('\r', "\n");
+        let text = strict_toml(text);
         let mut table = DeTable::parse(&text).map_err(|error| in_file(syntax_error(&text, &error)))?;
         let sections = table.get_mut();
         if sections.is_empty() && self.variables.is_empty() {
@@ -76,20 +104,12 @@ impl Source<'_> {
     }
 }
 
-/// Refuses text that no later message may repeat. Turns numbers into text: there `1.000` differs from `1.0`, and
-/// integers do not end at 2^63.
+/// Refuses text that no later message may repeat. Turns floats into text, where `1.000` differs from `1.0`.
 fn prepare(key: &str, value: &mut DeValue<'_>) -> Result<(), String> {
     match value {
         DeValue::String(text) if is_key_material(text) => return Err(format!("`{key}` {PASTED_KEY}")),
         DeValue::String(text) if text.contains(REPLACEMENT_CHARACTER) => return Err(format!("`{key}` {NOT_UTF_8}")),
         DeValue::Float(number) => *value = DeValue::String(number.as_str().to_owned().into()),
-        DeValue::Integer(number) => {
-            if let Ok(large) = u64::from_str_radix(number.as_str(), number.radix())
-                && i64::try_from(large).is_err()
-            {
-                *value = DeValue::String(large.to_string().into());
-            }
-        }
         DeValue::Array(items) => items.iter_mut().try_for_each(|item| prepare(key, item.get_mut()))?,
         DeValue::Table(table) => {
             for (inner, value) in table.iter_mut() {

@@ -1,6 +1,6 @@
 //! `raft-node init node` and `raft-node init client`: the folder for a further node or client of a cluster.
 //!
-//! Its file is made from that of an existing node or client, so that settings such as `[access]` stay equal.
+//! Its file is made from that of an existing node or client, so that comments, and settings such as `[access]`, stay.
 
 use std::fs::{self, DirBuilder};
 use std::net::SocketAddr;
@@ -12,10 +12,11 @@ use clap::{Args, Subcommand};
 use raft_core::NodeId;
 use raft_net::durable;
 use raft_net::tcp::is_among;
-use raft_node::config::flags::{is_same_address, parse_listen_address, read_text};
+use raft_node::config::flags::{is_same_address, parse_listen_address, read_text, strict_toml};
 use raft_node::config::{ClientFile, NodeConfig, Overrides, TlsFiles};
-use toml::{Table, Value};
+use toml_edit::{DocumentMut, Item, TableLike, Value};
 
+use super::FOR_SERVICE;
 use super::addresses::{self, host_of, parse_node};
 use crate::cli::revoke::LIST_FILE;
 use crate::cli::templates::CLIENT;
@@ -24,23 +25,24 @@ use crate::daemon;
 
 #[derive(Debug, Subcommand)]
 pub(super) enum Further {
-    /// Write the folder for a further node, which waits for `raft-node member add`
+    /// Write the directory for another node, which waits for `raft-node member add`
     ///
-    /// It gets all settings of the node in --like, with its own id, addresses and certificates. On a host that has a node
-    /// of that file already, its ports for etcd's API and for metrics move as far as its own port has.
+    /// The node gets all settings and comments of the file in --like, with its own id, addresses and certificates. On a
+    /// host that has a node of that file already, the ports for etcd's API and for metrics shift by as much as the
+    /// node's own port.
     Node {
         /// The node's id, and where the other nodes and the clients reach it
         #[arg(value_name = "ID=HOST:PORT", value_parser = parse_node)]
         node: (u64, String),
-        /// The TCP port for etcd's API, if it is to be another
+        /// The TCP port for etcd's API, instead of the one from --like
         #[arg(long, value_name = "PORT", value_parser = clap::value_parser!(u16).range(1..))]
         etcd: Option<u16>,
         #[command(flatten)]
         folder: FolderArgs,
     },
-    /// Write the folder for a further client
+    /// Write the directory for another client
     ///
-    /// It gets all settings of the client in --like, with its own certificate.
+    /// The client gets all settings and comments of the file in --like, with its own certificate.
     Client {
         /// Name of the client: lower-case letters, digits, hyphens
         name: String,
@@ -51,13 +53,13 @@ pub(super) enum Further {
 
 #[derive(Debug, Args)]
 pub(super) struct FolderArgs {
-    /// The folder of the cluster's certificate authority
+    /// The directory of the cluster's CA
     #[arg(long, value_name = "DIR")]
     ca: PathBuf,
     /// The TOML file of an existing node, for a node; or of an existing client, for a client
     #[arg(long, value_name = "FILE")]
     like: PathBuf,
-    /// The folder to write, which must not exist yet
+    /// The directory to write, which must not exist yet
     #[arg(long, value_name = "DIR")]
     out: PathBuf,
     /// How many days the certificates are valid: 90, 90d or 1y
@@ -90,26 +92,26 @@ fn node(folder: &FolderArgs, text: &str, id: u64, address: &str, etcd_port: Opti
     cert::make(CertCommand::Node { authority: folder.authority(), id, out: folder.out() })?;
     if folder.ca.join(LIST_FILE).exists() {
         folder.copy(&folder.ca.join(LIST_FILE), LIST_FILE)?;
-        section(&mut settings, "tls")?.insert("crl".into(), LIST_FILE.into());
+        set(section(&mut settings, "tls")?, "crl", LIST_FILE);
     }
 
     settings.remove("peers");
     let own = section(&mut settings, "node")?;
     own.remove("name");
-    own.insert("id".into(), i64::try_from(id).map_or_else(|_| id.to_string().into(), Value::from));
-    own.insert("join".into(), true.into());
-    own.insert("data_dir".into(), super::DATA_DIR.into());
-    own.insert("listen".into(), addresses::listen(address)?.to_string().into());
-    own.insert("advertise".into(), address.into());
+    set(own, "id", i64::try_from(id).map_or_else(|_| id.to_string().into(), Value::from));
+    set(own, "join", true);
+    set(own, "data_dir", super::DATA_DIR);
+    set(own, "listen", addresses::listen(address)?.to_string());
+    set(own, "advertise", address);
     if let Some(listen) = like.metrics_listen {
         let listen = moved(&like, listen, address, None).context("`metrics.listen` does not suit the new node")?;
-        section(&mut settings, "metrics")?.insert("listen".into(), listen.to_string().into());
+        set(section(&mut settings, "metrics")?, "listen", listen.to_string());
     }
     if let Some(etcd) = &like.etcd {
         let listen =
             moved(&like, etcd.listen, address, etcd_port).context("`etcd.listen` does not suit the new node")?;
         let port = section(&mut settings, "etcd")?;
-        port.insert("listen".into(), listen.to_string().into());
+        set(port, "listen", listen.to_string());
         // By default the port is advertised at the node's own host.
         port.remove("advertise");
         if let Some(files) = &etcd.tls {
@@ -123,25 +125,36 @@ fn node(folder: &FolderArgs, text: &str, id: u64, address: &str, etcd_port: Opti
         output::hint(&output::labelled("warning", &warning));
     }
     durable::write(&path, text, durable::ORDINARY)?;
-    let serves = config.etcd.map_or_default(|etcd| format!(", with etcd's API at {}", etcd.advertise));
+    let serves = config.etcd.as_ref().map_or_default(|etcd| format!(", with etcd's API at {}", etcd.advertise));
+    let for_service = match config.etcd {
+        Some(_) => String::new(),
+        None => {
+            format!("\n{FOR_SERVICE}\nIf it has shards, add the node with: raft-node shards add-node {id} {address}")
+        }
+    };
     Ok(format!(
         "{} is for node {id}, at {address}{serves}.\n\
-         Move it to its machine, and run there: raft-node serve --config FOLDER/node.toml\n\
-         Then: raft-node member add {id} {address}",
+         Move it to its machine, and run there: raft-node serve --config DIR/node.toml\n\
+         Then: raft-node member add {id} {address}{for_service}",
         folder.out.display()
     ))
 }
 
 /// Gives the section `[etcd]` its files. `other_ca` has the authority of the port's clients, unless that is the nodes'.
-fn certify_port(folder: &FolderArgs, port: &mut Table, other_ca: Option<&PathBuf>, address: &str) -> Result<()> {
+fn certify_port(
+    folder: &FolderArgs,
+    port: &mut dyn TableLike,
+    other_ca: Option<&PathBuf>,
+    address: &str,
+) -> Result<()> {
     let hosts = addresses::certified_hosts(address)?;
     cert::make(CertCommand::Etcd { authority: folder.authority(), hosts, out: folder.out() })?;
-    port.insert("cert".into(), "etcd.pem".into());
-    port.insert("key".into(), "etcd.key".into());
-    port.insert("ca".into(), "ca.pem".into());
+    set(port, "cert", "etcd.pem");
+    set(port, "key", "etcd.key");
+    set(port, "ca", "ca.pem");
     if let Some(other) = other_ca {
         folder.copy(other, "etcd-ca.pem")?;
-        port.insert("ca".into(), "etcd-ca.pem".into());
+        set(port, "ca", "etcd-ca.pem");
         output::hint(
             "warning: `etcd.ca` is a file of its own. If etcd's clients trust only that, replace etcd.pem and etcd.key",
         );
@@ -180,14 +193,28 @@ fn client(folder: &FolderArgs, text: &str, name: &str) -> Result<String> {
     Ok(format!(
         "{} is for the client `{name}`, which may read and write unless `[access]` or users restrict it.\n\
          Only `{CLIENT}` may administer the cluster, unless `access.administrators` names other clients.\n\
+         In a service built on the library, the closure of `serve_clients` decides instead.\n\
          Try it: raft-node status --config {}",
         folder.out.display(),
         output::quoted(&path)
     ))
 }
 
-fn section<'a>(settings: &'a mut Table, name: &str) -> Result<&'a mut Table> {
-    settings.get_mut(name).and_then(Value::as_table_mut).with_context(|| format!("`[{name}]` is no section"))
+fn section<'a>(settings: &'a mut DocumentMut, name: &str) -> Result<&'a mut dyn TableLike> {
+    let section = settings.as_table_mut().get_mut(name).and_then(Item::as_table_like_mut);
+    section.with_context(|| format!("`[{name}]` is no section"))
+}
+
+/// Sets a key, and keeps the comments above and beside it.
+fn set(section: &mut dyn TableLike, key: &str, value: impl Into<Value>) {
+    let mut value = value.into();
+    match section.get_mut(key).and_then(Item::as_value_mut) {
+        Some(old) => {
+            value.decor_mut().clone_from(old.decor());
+            *old = value;
+        }
+        None => drop(section.insert(key, Item::Value(value))),
+    }
 }
 
 impl FolderArgs {
@@ -205,7 +232,7 @@ impl FolderArgs {
         let made = parent.map_or(Ok(()), |parent| durable::create_dir_all(parent, 0o700));
         let made = made.and_then(|()| DirBuilder::new().mode(0o700).create(&self.out));
         let made = made.and_then(|()| durable::sync_name(&self.out));
-        made.with_context(|| format!("cannot create {}: give --out a new folder", self.out.display()))?;
+        made.with_context(|| format!("cannot create {}\ngive --out a new directory", self.out.display()))?;
         fill().inspect_err(|_| drop(fs::remove_dir_all(&self.out)))
     }
 
@@ -215,25 +242,25 @@ impl FolderArgs {
     }
 
     /// Copies the authorities and the revocation list, and returns the settings in `text` with the files of `owner`.
-    fn begin(&self, text: &str, cluster: &str, files: &TlsFiles, owner: &str) -> Result<Table> {
+    fn begin(&self, text: &str, cluster: &str, files: &TlsFiles, owner: &str) -> Result<DocumentMut> {
         let (like, own_ca) = (self.like.display(), self.ca.join("ca.pem"));
         let (_, own_cluster) = cert::load(&self.authority())?;
         // The file may have come from its machine without the certificates.
         let trusted = if files.ca.exists() { &files.ca } else { &own_ca };
         let is_trusted = own_cluster == cluster && is_among(&own_ca, trusted);
-        ensure!(is_trusted, "{} is not the authority of the cluster in {like}", self.ca.display());
+        ensure!(is_trusted, "{} is not the CA of the cluster in {like}", self.ca.display());
         self.copy(trusted, "ca.pem")?;
 
-        let mut settings: Table = text.parse().with_context(|| format!("{like} is no plain TOML"))?;
+        let mut settings: DocumentMut = strict_toml(text).parse().with_context(|| format!("cannot copy {like}"))?;
         let tls = section(&mut settings, "tls")?;
-        tls.insert("ca".into(), "ca.pem".into());
-        tls.insert("cert".into(), format!("{owner}.pem").into());
-        tls.insert("key".into(), format!("{owner}.key").into());
+        set(tls, "ca", "ca.pem");
+        set(tls, "cert", format!("{owner}.pem"));
+        set(tls, "key", format!("{owner}.key"));
         if let Some(list) = &files.crl {
             // The authority's is the newest.
             let own_list = self.ca.join(LIST_FILE);
             self.copy(if own_list.exists() { &own_list } else { list }, LIST_FILE)?;
-            tls.insert("crl".into(), LIST_FILE.into());
+            set(tls, "crl", LIST_FILE);
         }
         Ok(settings)
     }

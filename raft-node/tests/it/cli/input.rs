@@ -86,7 +86,7 @@ fn init_refuses_bad_input_and_overwrites_nothing() {
     shell.run(&format!("{init} out")).assert_says(0, "out/node-2");
     let key = fs::read(shell.path("out/ca/ca.key")).unwrap();
     shell.run(&format!("{init} out")).assert_says(1, "is not empty");
-    shell.run(&format!("{init} out/ca/ca.key")).assert_says(1, "as a folder");
+    shell.run(&format!("{init} out/ca/ca.key")).assert_says(1, "as a directory");
     shell.run("dev --dir out").assert_says(1, "did not write");
     assert_eq!(fs::read(shell.path("out/ca/ca.key")).unwrap(), key);
     let mut made = named(&shell.path("out"), "");

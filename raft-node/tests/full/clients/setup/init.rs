@@ -16,7 +16,7 @@ fn a_further_node_and_client_get_their_folders_and_status_says_who_can_stop() {
     let like = "--like out/node-1/node.toml --out node-3";
     shell.run("cert ca --cluster prod --out other").assert_code(0);
     for (flags, why) in [
-        (format!("3={address} --ca other"), "is not the authority"),
+        (format!("3={address} --ca other"), "is not the CA"),
         (format!("2={address} --ca out/ca"), "has a node 2 already"),
         (format!("3=127.0.0.1:{} --ca out/ca", ports[1]), "already"),
         (format!("3={address} --ca out/ca --etcd 1"), "--etcd needs"),
@@ -25,8 +25,8 @@ fn a_further_node_and_client_get_their_folders_and_status_says_who_can_stop() {
         assert!(!shell.path("node-3").exists());
     }
     shell.run(&format!("init node 3={address} --ca out/ca {like}")).assert_says(0, &format!("member add 3 {address}"));
-    shell.run(&format!("init node 3={address} --ca out/ca {like}")).assert_says(1, "a new folder");
-    assert!(fs::read_to_string(shell.path("node-3/node.toml")).unwrap().contains(r#"readers = ["shop"]"#));
+    shell.run(&format!("init node 3={address} --ca out/ca {like}")).assert_says(1, "a new directory");
+    assert!(fs::read_to_string(shell.path("node-3/node.toml")).unwrap().contains("readers = ['shop']"));
     shell.run("init client ops --ca out/ca --like out/client/client.toml --out ops").assert_says(0, "ops/client.toml");
 
     let client = |words: &str| format!("RAFT_CLIENT_CONFIG=ops/client.toml {words}");
@@ -42,6 +42,37 @@ fn a_further_node_and_client_get_their_folders_and_status_says_who_can_stop() {
     drop(three);
     shell.eventually_says(&client("status --can-stop 1"), "node 3 does not answer");
     assert_ne!(shell.run(&client("status --can-stop 1 --timeout 1s")).code, 0);
+}
+
+#[test]
+fn a_copied_file_keeps_its_comments_and_is_read_as_serve_reads_it() {
+    let shell = Shell::new();
+    shell.run("init --cluster prod --out out --node 18446744073709551615=db-1:7401").assert_code(0);
+    let like = "out/node-18446744073709551615/node.toml";
+    let text = fs::read_to_string(shell.path(like)).unwrap();
+    let text = text.replace("data_dir = \"data\"", "# On the fast disk.\ndata_dir = \"old\" # Not on NFS.");
+    for (id, line_end) in [(2, "\n"), (3, "\r\n"), (4, "\r")] {
+        fs::write(shell.path(like), format!("\u{feff}# Ask the database team.\n{text}").replace('\n', line_end))
+            .unwrap();
+        shell.run(&format!("serve --check --config {like}")).assert_code(0);
+        shell.run(&format!("init node {id}=db-{id}:7401 --ca out/ca --like {like} --out {id}")).assert_code(0);
+        let copy = fs::read_to_string(shell.path(&format!("{id}/node.toml"))).unwrap();
+        assert!(copy.starts_with(&format!("# Ask the database team.\n[node]\nid = {id}\n")), "{copy}");
+        assert!(copy.contains("# On the fast disk.\ndata_dir = \"data\" # Not on NFS.\n"), "{copy}");
+        shell.run(&format!("serve --check --config {id}/node.toml")).assert_says(0, "wait to be added");
+    }
+}
+
+#[test]
+fn the_next_steps_cover_a_service_unless_the_files_are_for_the_etcd_api() {
+    let shell = Shell::new();
+    for (out, flag, suits_a_service) in [("plain", "", true), ("etcd", "--etcd", false)] {
+        let first = shell.run(&format!("init --cluster prod --out {out} --node 1=db-1:7401 {flag}"));
+        assert_eq!(first.assert_says(0, "new-cluster").text().contains("your own program"), suits_a_service);
+        let like = format!("--ca {out}/ca --like {out}/node-1/node.toml --out {out}/node-2");
+        let said = shell.run(&format!("init node 2=db-2:7401 {like}")).assert_says(0, "member add 2").text();
+        assert_eq!(said.contains("shards add-node 2 db-2:7401"), suits_a_service, "{said}");
+    }
 }
 
 /// Returns a port that passes TCP connections on to `port`, as a tunnel does.
