@@ -29,6 +29,21 @@ fn drop_in(translated: &Translated) -> &DropIn {
 }
 
 #[test]
+fn a_yaml_error_names_its_line_and_its_own_cause() {
+    for (wrong, line, cause) in [
+        ("name: a\nclient-transport-security:\n\tcert-file: c", 3, "allows no tab"),
+        ("name: a\ndata-dir: 'b\n", 2, "this is not YAML: "),
+        ("name: a\ndata-dir: [b]", 2, "the wrong type"),
+        ("name: a\ncors: *b", 2, "has no anchor"),
+        ("name: a\n---\nname: b", 3, "a second YAML document"),
+    ] {
+        let error = of_yaml(wrong).unwrap_err();
+        assert!(error.starts_with(&format!("line {line}, ")) && error.contains(cause), "{error}");
+        assert_eq!(error.contains("tab"), wrong.contains('\t'), "{error}");
+    }
+}
+
+#[test]
 fn the_defaults_are_those_of_etcd() {
     let translated = parse("", "").unwrap();
     let (config, etcd) = (&translated.config, translated.config.etcd.as_ref().unwrap());

@@ -6,7 +6,8 @@ use anyhow::{Result, anyhow, bail};
 use raft_node::config::flags::{is_key_material, visible};
 use serde::Deserialize;
 use serde::de::{DeserializeSeed, Deserializer, IgnoredAny, MapAccess, Visitor};
-use serde_saphyr::DuplicateKeyPolicy;
+use serde_saphyr::granit_parser::ErrorKind;
+use serde_saphyr::{DuplicateKeyPolicy, Error, ExternalMessageSource};
 
 use super::given::Given;
 use super::table::{self, Class, Flag, Kind, MAY_BE_EMPTY};
@@ -20,10 +21,11 @@ pub(crate) fn read(text: &str) -> Result<Given> {
         bail!("it holds a key or a certificate (not shown), but must have etcd's settings in YAML");
     }
     let options = serde_saphyr::options! { duplicate_keys: DuplicateKeyPolicy::LastWins };
-    let file: Option<YamlFile> = serde_saphyr::from_str_with_options(text.trim_start_matches('\u{feff}'), options).map_err(|error| {
-        let place = error.location().map_or_default(|at| format!("line {}, column {}: ", at.line(), at.column()));
-        anyhow!("{place}this is not YAML with lines like `name: value`, or a value has the wrong form; indent with blanks, not tabs")
-    })?;
+    let file: Option<YamlFile> = serde_saphyr::from_str_with_options(text.trim_start_matches('\u{feff}'), options)
+        .map_err(|error| {
+            let place = error.location().map_or_default(|at| format!("line {}, column {}: ", at.line(), at.column()));
+            anyhow!("{place}{}", cause(&error))
+        })?;
     let mut given = Given::default();
     for Setting { key, found } in file.map_or_default(|file| file.0) {
         let key = if is_key_material(&key) { "(not shown)".to_owned() } else { visible(&key) };
@@ -36,6 +38,32 @@ pub(crate) fn read(text: &str) -> Result<Given> {
         }
     }
     Ok(given)
+}
+
+/// The library's own messages may quote the file.
+fn cause(error: &Error) -> String {
+    match error.without_snippet() {
+        Error::ExternalMessage { source, .. } if let ExternalMessageSource::Parser(error) = &**source => {
+            syntax_error(error.kind())
+        }
+        Error::MultipleDocuments { .. } => "a second YAML document begins\nremove the `---` between the two".to_owned(),
+        Error::UnknownAnchor { .. } => {
+            "a YAML alias has no anchor\nput a value that begins with `*` in quotes".to_owned()
+        }
+        _ => "this is not of the form `name: value`, or the value has the wrong type".to_owned(),
+    }
+}
+
+fn syntax_error(kind: &ErrorKind) -> String {
+    match kind {
+        ErrorKind::TabNotAllowed
+        | ErrorKind::TabInBlockIndentation
+        | ErrorKind::TabAtBlockScalarStart
+        | ErrorKind::TabInIndentation
+        | ErrorKind::TabInPlainScalar => "YAML allows no tab here\nindent with spaces".to_owned(),
+        // It names a rule of the syntax, and at most one character of the file.
+        other => format!("this is not YAML: {other}"),
+    }
 }
 
 struct Setting {
