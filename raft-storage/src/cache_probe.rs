@@ -29,7 +29,7 @@ pub fn cache_can_be_watched() -> bool {
     let _ = rustix::fs::fadvise(&probe, 0, None, rustix::fs::Advice::DontNeed);
     let is_counted = uncached(probe.path()) >= BYTES as u64;
     if !is_counted {
-        eprintln!("reads of temporary files are not counted: set `TMPDIR` to a folder on a disk");
+        eprintln!("reads of temporary files are not counted: set `TMPDIR` to a directory on a disk");
     }
     is_counted
 }

@@ -49,8 +49,8 @@ pub enum StorageError {
     },
     /// The group began with other voters than it is started with now.
     #[error(
-        "{} began with the voters {}, not with {}: name the former ones again, and add nodes to the running cluster; or, if nothing is to be \
-         kept, move the data directories of all nodes aside, and begin anew",
+        "{} was bootstrapped with the voters {}, not with {}: configure those again and add nodes later, or move all \
+         nodes' data directories aside to start empty",
         dir.display(), list(found), list(expected)
     )]
     WrongFounders {
@@ -86,7 +86,7 @@ pub enum StorageError {
         found: LogIndex,
     },
     /// A record of the log is damaged. Restore the node from its peers.
-    #[error("{:#}: the record at index {first} is damaged: {what}", group.name())]
+    #[error("{:#}: the record at index {first} is corrupt: {what}", group.name())]
     Record {
         /// The group whose log it is.
         group: GroupId,
@@ -96,7 +96,7 @@ pub enum StorageError {
         what: RecordDamage,
     },
     /// Something other than a record of the log is damaged. Restore the node from its peers.
-    #[error("{place} is damaged: {what}")]
+    #[error("{place} is corrupt: {what}")]
     Damaged {
         /// The directory, file or stored value that is damaged.
         place: String,
@@ -105,8 +105,8 @@ pub enum StorageError {
     },
     /// An older copy of the directory was written over it, and files that only the newer state has are still there.
     #[error(
-        "{} mixes an older copy with newer files: {what}. Nothing was changed. To go back to the copy, move all of the node's \
-         files aside first, and put the copy in their place",
+        "{} mixes an older copy with newer files: {what}. Nothing was changed; move all of the node's files aside \
+         before you put the copy back",
         dir.display()
     )]
     Mixed {
@@ -118,8 +118,8 @@ pub enum StorageError {
     /// The group was deleted from this store. Its term and vote are forgotten, so this node must not take part in it
     /// again. A [vacated](crate::Storage::vacate) group has this error, too, until it is readmitted.
     #[error(
-        "{:#} was deleted here, and what this node promised in it is forgotten: it can never be opened here again under this id, \
-         unless it was only vacated, and is opened to join",
+        "{:#} was deleted here, with its term and vote, so this node cannot open it again under this id; a group that \
+         was only vacated can be opened to join",
         group.name()
     )]
     Deleted {

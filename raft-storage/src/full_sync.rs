@@ -13,9 +13,9 @@ const _: () = {
     let flags = if for_target.is_some() { for_target } else { option_env!("CXXFLAGS") };
     assert!(
         matches!(flags, Some(flags) if has_flag(flags)),
-        "on macOS a power failure loses acknowledged writes unless RocksDB is compiled with -DHAVE_FULLFSYNC. Add \
-         `CXXFLAGS_aarch64_apple_darwin = \"-DHAVE_FULLFSYNC\"` (on Intel: `CXXFLAGS_x86_64_apple_darwin`) to the table \
-         [env] of .cargo/config.toml. If RocksDB was compiled beforehand, compile it again"
+        "on macOS, RocksDB without -DHAVE_FULLFSYNC loses writes in a power failure\n\
+         add `CXXFLAGS_aarch64_apple_darwin = \"-DHAVE_FULLFSYNC\"` (Intel: x86_64) to [env] in .cargo/config.toml, \
+         and rebuild RocksDB"
     );
 };
 

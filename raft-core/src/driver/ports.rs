@@ -70,8 +70,8 @@ pub enum RequestError {
     ///
     /// A node also says this if the state machine has not pushed one reply for each command, and then logs an error.
     #[error(
-        "leadership was lost before the outcome was known, or the state machine has not pushed one reply for each \
-         command; the command may or may not take effect"
+        "leadership was lost before the outcome was known, or the state machine did not reply to each command; the \
+         command may or may not take effect"
     )]
     OutcomeUnknown,
     /// A change of the membership was refused. Nothing happened.

@@ -20,13 +20,13 @@ pub(crate) fn check(recovered: &Recovered) -> Result<Option<SnapshotMeta>, Confi
     let problem = if last_index < &log_start.index {
         "the log ends before it begins"
     } else if applied < &log_start.index {
-        "the state machine lacks entries that are no longer in the log: its own files are lost, or older than the log. \
-         Put them back, or replace this node as one whose disk is lost"
+        "the state machine lacks entries that are no longer in the log: its files are lost or outdated. Put them \
+         back, or replace this node as after a lost disk"
     } else if installed.is_some_and(|meta| meta.last.index <= log_start.index || *applied != meta.last.index) {
         "the state machine has taken over a snapshot that contradicts the log"
     } else if applied > last_index && installed.is_none() {
-        "the state machine has applied entries that are not in the log: the log is lost, or older than the state \
-         machine's own files. Put it back, or replace this node as one whose disk is lost"
+        "the state machine has applied entries that are not in the log: the log is lost or outdated. Put it back, or \
+         replace this node as after a lost disk"
     } else if runs
         .iter()
         .any(|run| run.index <= log_start.index || run.index > *last_index || run.term < log_start.term)

@@ -121,18 +121,18 @@ pub enum ChangeError {
         index: LogIndex,
     },
     /// Leadership is being handed over. Wait for the next leader, or until that has failed.
-    #[error("leadership is being handed over to node {to}; retry later")]
+    #[error("leadership is being transferred to node {to}; retry later")]
     Transferring {
         /// The node that is to lead next.
         to: NodeId,
     },
     /// A new voter has not answered within an election timeout, or since its link was reset. So the cluster might have
     /// to wait for it. Bring it in as a learner first, or force the change.
-    #[error("node {0} cannot vote yet: it has not answered lately")]
+    #[error("node {0} cannot vote yet: it has not answered recently")]
     Silent(NodeId),
     /// A new voter lacks too much of the log, so the cluster might have to wait for it. Let it catch up as a learner,
     /// or force the change.
-    #[error("node {id} cannot vote yet: it lacks {lag} entries, and {limit} are allowed")]
+    #[error("node {id} cannot vote yet: it is {lag} entries behind, and {limit} are allowed")]
     NotCaughtUp {
         /// The new voter.
         id: NodeId,
@@ -154,7 +154,7 @@ pub enum ChangeError {
     CatchingUp(NodeId),
     /// A new voter lacks few entries, but large ones, so the cluster might have to wait for it. Let it catch up as a
     /// learner, or force the change.
-    #[error("node {id} cannot vote yet: it lacks up to {bytes} bytes of entries, and {limit} are allowed")]
+    #[error("node {id} cannot vote yet: it is up to {bytes} bytes behind, and {limit} are allowed")]
     LacksBytes {
         /// The new voter.
         id: NodeId,
@@ -165,7 +165,7 @@ pub enum ChangeError {
     },
     /// No majority of the voters after the change has been heard within an election timeout. Bring them back, or force
     /// the change.
-    #[error("only {heard} of the {voters} voters that would remain have been heard lately: no majority")]
+    #[error("no quorum: only {heard} of the {voters} remaining voters have answered recently")]
     QuorumAtRisk {
         /// How many of these voters have been heard, the leader included.
         heard: usize,
@@ -177,7 +177,7 @@ pub enum ChangeError {
     /// If those servers do not exist, the cluster could never commit anything again, not even their removal. Bring them
     /// in as learners first.
     #[error(
-        "only {known} of the {voters} voters that would be are known to exist: no majority; add the others as learners first"
+        "no quorum: only {known} of the {voters} future voters are known to exist; add the others as learners first"
     )]
     NoWayBack {
         /// How many of the voters have a vote already or have answered this leader, the leader included.
@@ -205,8 +205,8 @@ pub enum ChangeError {
     /// The node has founded a group with the same id, or has joined one that other nodes founded. The two logs have
     /// nothing in common, even where terms and indices agree. The core cannot tell: the node that runs it does.
     #[error(
-        "node {0} was not started to join this group: it belongs to one that was founded apart, under the same id, \
-         and takes no entries from here"
+        "node {0} was not started to join this group: it has bootstrapped a separate one with the same id, and takes \
+         no entries from here"
     )]
     FoundedApart(NodeId),
     /// A node is named more than once, has more than one identity or information in the change, or has no valid id.

@@ -105,7 +105,7 @@ pub enum EntryError {
         kind: u8,
     },
     /// The entry's term is below its predecessor's, or above [`Term::MAX`].
-    #[error("entry {0} has a term below its predecessor's, or beyond all belief")]
+    #[error("entry {0} has a term below its predecessor's, or out of range")]
     Term(LogIndex),
     /// More than 4 GiB, an index beyond [`LogIndex::MAX`], or the first index zero.
     #[error("segment at {0} is out of range")]

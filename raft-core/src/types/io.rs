@@ -303,7 +303,7 @@ pub enum ProposeError {
         retry_after: Duration,
     },
     /// Leadership is being handed over. Try again after a moment, first at `to`.
-    #[error("handing over to node {to}; retry in {} ms", retry_after.as_millis())]
+    #[error("transferring leadership to node {to}; retry in {} ms", retry_after.as_millis())]
     Transferring {
         /// Who leads next, if all goes well.
         to: NodeId,
@@ -356,7 +356,7 @@ pub enum TransferError {
         to: NodeId,
     },
     /// The server that was named has not been heard for an election timeout, or since its link was reset.
-    #[error("node {to} has not been heard lately")]
+    #[error("node {to} has not answered recently")]
     Unreachable {
         /// The server that was named.
         to: NodeId,
@@ -370,11 +370,11 @@ pub enum TransferError {
     },
     /// No other voter can take over: none has been heard lately (see [`Unreachable`](Self::Unreachable)), or those that
     /// have been heard need a snapshot first.
-    #[error("no other voter has been heard lately, or each needs a snapshot first")]
+    #[error("no other voter has answered recently, or each needs a snapshot first")]
     NoCandidate,
     /// Leadership is being handed over to another server. That ends within an election timeout, or a heartbeat interval
     /// later.
-    #[error("handing over to node {to} already")]
+    #[error("leadership is already being transferred to node {to}")]
     InProgress {
         /// The server that is to lead next.
         to: NodeId,

@@ -235,7 +235,8 @@ pub(crate) async fn keep_dialling(shared: Arc<Shared>, link: Arc<Link>) {
             // This node dials only while it has no connection, so the newer one is another process's.
             tracing::warn!(
                 peer = %link.peer,
-                "another process connects to it under this node's id, a copy of this one perhaps: stop one of the two"
+                "another process connects to the peer with this node's id, perhaps a copy of this node; stop one of \
+                 the two"
             );
         }
         failures = match outcome {

@@ -167,7 +167,7 @@ pub(crate) async fn hear(shared: &Shared, connection: &Connection, node: NodeId)
     let Ok(Some(heard)) = tokio::time::timeout(shared.limits.handshake_timeout, receive).await else {
         // The reason for which the other end has closed the connection must not be overwritten.
         if connection.close_reason().is_none() {
-            CloseCode::Malformed.close(connection, "it does not say which founding it belongs to");
+            CloseCode::Malformed.close(connection, "it does not send its cluster UUID");
         }
         return Err(Closed);
     };
@@ -209,8 +209,8 @@ pub(crate) async fn end_on_conflict(
 /// Both ends show the explanation, so it names both nodes.
 fn refuse(shared: &Shared, connection: &Connection, node: NodeId, (own, other): (FoundingId, FoundingId)) {
     let why = format!(
-        "node {node} at {} and node {} belong to separate clusters with the same name: their founding ids are {other} \
-         and {own}",
+        "node {node} at {} and node {} belong to separate clusters with the same name: their cluster UUIDs are \
+         {other} and {own}",
         origin(connection),
         shared.node
     );

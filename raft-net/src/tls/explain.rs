@@ -41,7 +41,7 @@ fn alert(code: u64, text: &str, is_own: bool) -> Option<String> {
         }
         // Authorities may have the same name. Then it is the signature that fails.
         (AlertDescription::UnknownCA | AlertDescription::DecryptError, ..) => {
-            format!("is signed by another authority than the CA that {judge} trusts")
+            format!("is signed by another CA than the one that {judge} trusts")
         }
         (AlertDescription::BadCertificate, _, [meant, found]) => format!("is for {found}, not for {meant}"),
         (AlertDescription::UnsupportedCertificate, ..) => {
@@ -52,8 +52,7 @@ fn alert(code: u64, text: &str, is_own: bool) -> Option<String> {
         }
         (AlertDescription::CertificateRequired, ..) if is_own => return Some("it has shown no certificate".to_owned()),
         (AlertDescription::NoApplicationProtocol, ..) => {
-            let upgrade = "If it is a node from before version 0.4.0, upgrade all nodes to 0.4.0 first, or stop them \
-                           all and upgrade them together";
+            let upgrade = "Upgrade nodes older than 0.4.0 to 0.4.0 first, or stop all nodes and upgrade them together";
             return Some(format!("it speaks another protocol, or another version of it. {upgrade}"));
         }
         _ => return None,
@@ -74,7 +73,7 @@ pub(crate) fn malformed(error: &CertificateError) -> String {
     match error {
         CertificateError::Expired => "its validity ends before it begins".to_owned(),
         CertificateError::BadSignature => {
-            "it is signed by another authority of the CA's name, or the CA's RSA key has fewer than 2048 bits".into()
+            "it is signed by another CA with the same name, or the CA's RSA key has fewer than 2048 bits".into()
         }
         CertificateError::UnsupportedSignatureAlgorithmContext { signature_algorithm_id: id, .. }
         | CertificateError::UnsupportedSignatureAlgorithmForPublicKeyContext { public_key_algorithm_id: id, .. } => {

@@ -368,8 +368,7 @@ impl TlsIdentity {
             CertificateError::UnknownIssuer => {
                 let issuer = X509Certificate::from_der(&self.chain[0]).map(|(_, own)| own.issuer().to_string());
                 format!(
-                    "it is signed by `{}`, which is another authority than the CA; or an intermediate certificate is \
-                     missing behind it",
+                    "it is signed by another CA, `{}`, or its intermediate certificate is missing",
                     harmless(&issuer.unwrap_or_default())
                 )
             }

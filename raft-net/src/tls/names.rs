@@ -144,8 +144,8 @@ pub enum NameError {
     NotACertificate,
     /// No subject alternative name of the form that nodes or clients have.
     #[error(
-        "the certificate names neither a node nor a client of a Raft cluster: it must be of X.509 version 3, with a \
-         subject alternative name (SAN) like DNS:node-1.CLUSTER.raft.internal or DNS:NAME.client.CLUSTER.raft.internal"
+        "the certificate names neither a node nor a client: it needs X.509 version 3 and a SAN like \
+         DNS:node-1.CLUSTER.raft.internal or DNS:NAME.client.CLUSTER.raft.internal"
     )]
     Unnamed,
     /// More than one such name.

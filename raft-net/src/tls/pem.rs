@@ -28,10 +28,10 @@ const BEGIN_IN_BASE64: &str = "LS0tLS1CRUdJTi";
 const DER_IN_BASE64: [&str; 4] = ["MI", "MH", "MC4C", "MFEC"];
 const CERTIFICATE: &str = "a certificate";
 const KEY: &str = "a private key";
-const REVOCATIONS: &str = "a revocation list";
+const REVOCATIONS: &str = "a CRL";
 const ENCRYPTED: &str =
     "an encrypted key, and there is no way to enter a passphrase: decrypt it with `openssl pkey -in FILE -out NEW`";
-const REQUEST: &str = "a certificate signing request (CSR), which the authority has yet to sign";
+const REQUEST: &str = "a certificate signing request (CSR), which the CA has yet to sign";
 const PKCS7: &str = "a PKCS#7 bundle: convert it with `openssl pkcs7 -print_certs`";
 const SSH: &str = "an SSH key, which TLS cannot use";
 
@@ -71,7 +71,7 @@ impl Source {
     pub(crate) fn certificates(&self, what: &'static str) -> Result<Vec<CertificateDer<'static>>, TlsError> {
         let found = self.all(what, CERTIFICATE)?;
         if found.iter().any(|der| !matches!(X509Certificate::from_der(der), Ok(([], _)))) {
-            return Err(self.unusable(what, "it holds a damaged certificate: has a line been lost or changed?"));
+            return Err(self.unusable(what, "it holds a corrupt certificate: has a line been lost or changed?"));
         }
         Ok(found.into_iter().map(CertificateDer::from).collect())
     }
@@ -85,7 +85,7 @@ impl Source {
         let begins_list = |at| CertificateRevocationList::from_der(&rest[at..]).is_ok();
         let is_whole = if in_der > 0 { rest.trim_ascii().is_empty() } else { !(0..rest.len()).any(begins_list) };
         if !is_whole {
-            return Err(self.unusable(what, "it mixes DER and PEM, or a list in DER is cut off"));
+            return Err(self.unusable(what, "it mixes DER and PEM, or a CRL in DER is truncated"));
         }
         Ok(lists)
     }
@@ -233,7 +233,7 @@ fn why_unreadable(text: &str, kind: &str) -> String {
     } else if text.contains("BEGIN X509 CERTIFICATE") {
         "it has the obsolete label `X509 CERTIFICATE`: write `CERTIFICATE`".to_owned()
     } else {
-        format!("it holds {kind} that is cut off or damaged")
+        format!("it holds {kind} that is truncated or corrupt")
     }
 }
 
@@ -250,7 +250,7 @@ fn why_neither_pem_nor_der(bytes: &[u8], text: &str, kind: &str) -> String {
     } else if bytes.starts_with(b"\xfe\xed\xfe\xed") {
         "a Java key store: export its contents as PEM"
     } else if matches!(bytes, [0x30, 0x81 | 0x82, ..]) {
-        "DER that is cut off, damaged, or neither a certificate nor a private key"
+        "DER that is truncated, corrupt, or neither a certificate nor a private key"
     } else if text.contains('\0') {
         "binary data, or UTF-16 without a byte order mark: save PEM as UTF-8"
     } else {
@@ -298,13 +298,13 @@ fn der_objects(mut bytes: &[u8]) -> Vec<DerObject<'_>> {
 fn key_fault(der: &[u8]) -> String {
     const SUPPORTED: &str = "use the curve P-256, P-384 or P-521, Ed25519, or RSA with 2048 to 8192 bits";
     if parse_der(der).is_err() {
-        "it holds a damaged key: has a line been lost or changed?".to_owned()
+        "it holds a corrupt key: has a line been lost or changed?".to_owned()
     } else if let Some(algorithm) = unsupported(der) {
         format!("the key uses {algorithm}, which is not supported: {SUPPORTED}")
     } else if let Some(bits) = rsa_bits(der).filter(|bits| !(2048..=8192).contains(bits)) {
         format!("an RSA key of {bits} bits is not supported: {SUPPORTED}")
     } else {
-        format!("the key is damaged, or has an unsupported type or curve: {SUPPORTED}")
+        format!("the key is corrupt, or has an unsupported type or curve: {SUPPORTED}")
     }
 }
 

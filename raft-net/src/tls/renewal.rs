@@ -189,8 +189,8 @@ impl<T: Renewable> Renewal<T> {
         }
         if let Some(what) = current.authority_expires().and_then(nearing) {
             warnings.push(format!(
-                "the authority of {name} {what}, and most TLS clients refuse an expired authority, as etcd's do: \
-                 replace the authority, and {file}"
+                "the CA of {name} {what}; etcd's clients and most others refuse an expired CA, so replace the CA and \
+                 {file}"
             ));
         }
         warnings.extend(self.more_warnings.as_ref().and_then(|warning| warning(&current)));
@@ -239,7 +239,8 @@ impl<T: Renewable> Renewal<T> {
                 // error is logged once for each change of the files.
                 if !std::mem::replace(&mut self.is_told, true) {
                     let name = self.name;
-                    tracing::error!(%error, "the files of {name} have changed, and cannot be used: those before stay in use");
+                    tracing::error!(%error, "the files of {name} have changed, and cannot be used: the previous ones \
+                        stay in use");
                     self.reload_crl();
                 }
                 false
@@ -254,8 +255,8 @@ impl<T: Renewable> Renewal<T> {
         if let Some(host) = lost_host(&self.advertised, |host| current.is_for(host), |host| new.is_for(host)) {
             let cert = self.cert().display();
             return Err(format!(
-                "{cert} lacks {host} as a subject alternative name, and the node advertises that host: is it another \
-                 machine's certificate? To move the node to another host, change its settings and restart it"
+                "{cert} lacks {host} as a subject alternative name, but the node advertises it: is it another \
+                 machine's? To move the node, change its settings and restart it"
             )
             .into());
         }

@@ -20,7 +20,7 @@ use crate::tls::identity::{TlsError, read};
 use crate::tls::pem::{self, Source};
 use crate::tls::pki::{CertificateAuthority, Credentials, DEFAULT_VALIDITY, PkiError};
 
-const LIST: &str = "revocation list";
+const LIST: &str = "CRL";
 
 /// The serial number of a certificate. It is written in hexadecimal digits.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -66,7 +66,7 @@ impl Credentials {
         let source = Source::in_memory(&self.cert_pem);
         let certificates = source.certificates("certificate")?;
         let serial = certificates.first().and_then(parse).map(|own| Serial::of(&own));
-        Ok(serial.ok_or_else(|| source.unusable("certificate", "it is damaged"))?)
+        Ok(serial.ok_or_else(|| source.unusable("certificate", "it is corrupt"))?)
     }
 }
 
@@ -159,7 +159,7 @@ impl RevocationList {
         let file = read(path)?;
         let mut all = RevocationList::default();
         for der in file.revocation_lists(LIST)? {
-            let damaged = |_| file.unusable(LIST, "it holds a damaged list: has a line been lost or changed?");
+            let damaged = |_| file.unusable(LIST, "it holds a corrupt CRL: has a line been lost or changed?");
             let (_, list) = CertificateRevocationList::from_der(&der).map_err(damaged)?;
             let entries = list.iter_revoked_certificates();
             all.loaded.push(Crl {
@@ -224,10 +224,10 @@ impl CertificateAuthority {
         let certificates = file.certificates("certificate")?;
         let issued: Vec<_> = certificates.iter().filter_map(parse).filter(|it| !it.is_ca()).collect();
         if issued.is_empty() {
-            return Err(file.unusable("certificate", "it is an authority's, and not a node's or a client's").into());
+            return Err(file.unusable("certificate", "it is a CA certificate, not a node's or a client's").into());
         }
         if !issued.iter().all(|it| authorities.iter().any(|authority| has_signed(authority, it))) {
-            return Err(file.unusable("certificate", "another authority has signed it").into());
+            return Err(file.unusable("certificate", "another CA has signed it").into());
         }
         Ok(issued.iter().map(Serial::of).collect())
     }

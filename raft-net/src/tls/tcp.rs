@@ -25,8 +25,7 @@ use crate::tls::revocation::{KnownCas, RevocationList};
 
 const CLOCK: &str = "this machine's clock";
 /// How to make a certificate that the port takes from a client.
-const REMEDY: &str = "Make one with `raft-node cert client`, or with `openssl x509 -req -sha256 -extfile FILE`, where \
-                      FILE has the line `extendedKeyUsage=clientAuth`";
+const REMEDY: &str = "Issue one with `raft-node cert client`, or with OpenSSL and `extendedKeyUsage=clientAuth`";
 
 /// The files of a port, and what it demands of its clients.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -314,7 +313,7 @@ pub fn explain_handshake(error: &io::Error) -> Option<String> {
     Some(match error.get_ref()?.downcast_ref()? {
         Error::InvalidCertificate(error) => format!("its certificate cannot be used: {}. {REMEDY}", fault(error)),
         Error::NoCertificatesPresented => {
-            format!("it has shown no certificate: it has none, or none of the port's authority. {REMEDY}")
+            format!("it has shown no certificate: it has none from the port's CA. {REMEDY}")
         }
         Error::InvalidMessage(InvalidMessage::InvalidContentType) => {
             "it does not speak TLS: give it an https:// URL and a certificate".to_owned()
@@ -326,8 +325,8 @@ pub fn explain_handshake(error: &io::Error) -> Option<String> {
             | AlertDescription::UnknownCA
             | AlertDescription::UnsupportedCertificate),
         ) => format!(
-            "it refuses the port's certificate ({alert:?}): it must trust the authority of that, and dial a host that is \
-             named there. `raft-node cert etcd --host HOST` makes one"
+            "it refuses the port's certificate ({alert:?}): it must trust that CA, and dial a host that the \
+             certificate names (`raft-node cert etcd --host HOST`)"
         ),
         Error::PeerIncompatible(what) => {
             format!("it needs TLS 1.2 or 1.3, with ECDHE and with AES-GCM or ChaCha20 ({what:?})")
@@ -346,15 +345,13 @@ fn fault(error: &CertificateError) -> String {
             format!("it {}", out_of_date(true, not_before.as_secs(), CLOCK, time.as_secs()))
         }
         CertificateError::UnknownIssuer => {
-            "it is signed by another authority than the port's CA; or an intermediate certificate is missing behind it, \
-             or is not of X.509 version 3"
-                .to_owned()
+            "it is signed by another CA, or an intermediate certificate is missing or not X.509 version 3".to_owned()
         }
         CertificateError::InvalidPurpose | CertificateError::InvalidPurposeContext { .. } => {
             "its extended key usage, or that of an intermediate certificate, lacks clientAuth".to_owned()
         }
         CertificateError::BadSignature => {
-            "it is signed by another authority of the CA's name, or an RSA key has fewer than 2048 bits".to_owned()
+            "it is signed by another CA with the same name, or an RSA key has fewer than 2048 bits".to_owned()
         }
         other => malformed(other),
     }

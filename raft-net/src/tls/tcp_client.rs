@@ -68,15 +68,15 @@ pub fn explain(error: &rustls::Error) -> String {
             | Alert::CertificateUnknown
             | Alert::UnknownCA
             | Alert::UnsupportedCertificate,
-        ) => "it refuses this client: give --cert and --key, with a certificate that has not expired, allows \
-              clientAuth, and is signed by an authority that the server trusts"
+        ) => "it refuses this client: give --cert and --key, with an unexpired certificate for clientAuth from a CA \
+             that the server trusts"
             .to_owned(),
         rustls::Error::AlertReceived(
             Alert::HandshakeFailure | Alert::ProtocolVersion | Alert::InsufficientSecurity,
         )
         | rustls::Error::PeerIncompatible(_) => {
             format!(
-                "it offers nothing that can be used here: allow TLS 1.3, or 1.2 with ECDHE and AES-GCM, and {ALGORITHMS}"
+                "no TLS version or algorithm in common: allow TLS 1.3, or 1.2 with ECDHE and AES-GCM, and {ALGORITHMS}"
             )
         }
         rustls::Error::InvalidMessage(_) => "it does not speak TLS: write http:// before its address".to_owned(),
@@ -84,16 +84,15 @@ pub fn explain(error: &rustls::Error) -> String {
     }
 }
 
-const ALGORITHMS: &str = "give it a certificate with P-256, P-384, Ed25519, or RSA of 2048 bits or more, and SHA-256";
+const ALGORITHMS: &str = "use a certificate with P-256, P-384, Ed25519 or RSA (2048 bits or more), and SHA-256";
 
 fn certificate_fault(fault: &CertificateError) -> String {
     const CLOCK: &str = "this machine's clock";
-    const MAKE_ANOTHER: &str = "have an authority sign one of X.509 version 3 for it, with `basicConstraints=CA:FALSE` \
-                                and its host in `subjectAltName` (`openssl x509 -req -extfile FILE`)";
+    const MAKE_ANOTHER: &str = "issue one with `basicConstraints=CA:FALSE` and its host in `subjectAltName`";
     match fault {
         // Authorities may have the same name. Then it is the signature that fails.
         CertificateError::UnknownIssuer | CertificateError::BadSignature => {
-            "is not signed by an authority that is trusted here: give that authority's certificate with --cacert".into()
+            "is not signed by a trusted CA: give the CA's certificate with --cacert".into()
         }
         CertificateError::NotValidForNameContext { expected, presented } => {
             let names: Vec<&str> = presented.iter().map(|name| name_in(name)).collect();
@@ -114,10 +113,10 @@ fn certificate_fault(fault: &CertificateError) -> String {
         }
         CertificateError::UnsupportedSignatureAlgorithmContext { .. }
         | CertificateError::UnsupportedSignatureAlgorithmForPublicKeyContext { .. } => {
-            format!("or its authority uses an algorithm that is not supported: {ALGORITHMS}")
+            format!("or its CA uses an unsupported algorithm: {ALGORITHMS}")
         }
         _ => format!(
-            "is an authority's own, is of X.509 version 1, or is malformed ({}): {MAKE_ANOTHER}",
+            "is a CA certificate, X.509 version 1, or malformed ({}): {MAKE_ANOTHER}",
             excerpt(fault.to_string().as_bytes())
         ),
     }

@@ -41,7 +41,7 @@ pub enum FrameError {
         what: &'static str,
     },
     /// The packed entries are damaged.
-    #[error("entries in a frame are damaged: {0}")]
+    #[error("entries in a frame are corrupt: {0}")]
     Entries(#[from] raft_core::EntryError),
     /// A stream ended in the middle of a frame, or ended at all where it must not.
     #[error("the stream ended")]

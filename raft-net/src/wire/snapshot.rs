@@ -77,7 +77,7 @@ pub enum SendError {
     #[error("the receiver refuses: {0}")]
     Refused(String),
     /// Nothing has moved for [`Limits::snapshot_stall`](crate::Limits::snapshot_stall).
-    #[error("nothing moved for too long")]
+    #[error("the transfer has stalled")]
     Stalled,
     /// The bytes to be sent cannot be read.
     #[error("the snapshot cannot be read: {0}")]
@@ -265,7 +265,7 @@ pub fn decode_snapshot_header(frame: &[u8]) -> Result<(NodeId, NodeId, SnapshotH
     let membership = Membership::decode(body).map_err(|_| malformed("it has no membership"))?;
     let meta = SnapshotMeta { last: LogId::new(last_term, last_index), membership };
     if !meta.can_be_sent_in(term) {
-        return Err(malformed("a term or an index is beyond all belief"));
+        return Err(malformed("a term or an index is out of range"));
     }
     let group = GroupId(u64::from_le_bytes(*group));
     let (is_growing, size) = (size & GROWING != 0, size & !GROWING);

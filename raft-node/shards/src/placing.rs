@@ -142,7 +142,9 @@ impl<A: Replicated> Shards<A> {
                 _ = self.raft().stopped() => return Err(ReplicaError::Stopped.after(Some(&why))),
             };
             if !has_changed {
-                return Err(ReplicaError::OutcomeUnknown(format!("{why}; the nodes go on, repeat the call to wait")));
+                return Err(ReplicaError::OutcomeUnknown(format!(
+                    "{why}; the nodes continue, repeat the call to wait"
+                )));
             }
         }
     }

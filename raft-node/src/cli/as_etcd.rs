@@ -31,7 +31,7 @@ pub(super) fn flags(line: &[OsString]) -> Option<&[OsString]> {
 pub(super) fn main(flags: &[OsString]) -> ExitCode {
     match run(flags) {
         Err(error) if error.is::<Usage>() => {
-            output::hint(&format!("{error}\nThis is raft-node, in place of etcd. `--help` lists the flags."));
+            output::hint(&format!("{error}\nThis is raft-node in etcd mode. `--help` lists the flags."));
             ExitCode::from(2)
         }
         outcome => report(outcome, false, None),
@@ -63,7 +63,7 @@ fn run(flags: &[OsString]) -> Result<Done> {
     serve::filter(&config.log.level).context("RAFT_NODE_LOG_LEVEL")?;
     let log = Outputs::open(&log_outputs)?;
     serve::launch(config, &settings, false, Some(Box::new(log)), async |config| {
-        tracing::info!(version = VERSION.as_str(), "this is raft-node, started in place of etcd");
+        tracing::info!(version = VERSION.as_str(), "this is raft-node in etcd mode");
         if !replaced.is_empty() {
             tracing::warn!(settings = replaced.join(", "), "{REPLACED}");
         }

@@ -8,8 +8,8 @@ const MOST: u64 = 1_000_000_000_000;
 
 #[derive(Debug, Args)]
 pub(super) struct RevisionArgs {
-    /// Skip exactly so many revisions; 0 keeps the old numbers and the history. By default the revision is raised by
-    /// the clock, and by 10^9 at least, so that watches end, caches start over, and no revision is given out twice
+    /// Skip exactly this many revisions; 0 keeps the old numbers and the history. By default the revision is raised by
+    /// the clock, and by 10^9 at least, so that watches end, caches start over, and no revision is used twice
     #[arg(long = "bump-revision", value_name = "N", value_parser = clap::value_parser!(u64).range(0..=MOST))]
     pub(super) by: Option<u64>,
 }

@@ -14,7 +14,7 @@ use super::{AuthorityArgs, CertCommand, Done, OutArgs, output, revoke};
 /// Holds the name of the cluster beside the authority's certificate, so that it need not be given again.
 pub(super) const CLUSTER_FILE: &str = "ca.cluster";
 
-const REPLACE: &str = "make another with `raft-node cert ca`, and replace the authority on all machines";
+const REPLACE: &str = "make a new CA with `raft-node cert ca`, and install it on all machines";
 
 pub(super) fn run(command: CertCommand) -> Result<Done> {
     output::text(&make(command)?)?;
@@ -57,7 +57,7 @@ pub(super) fn make(command: CertCommand) -> Result<String> {
         CertCommand::Etcd { authority: from, hosts, out } => {
             let authority = load_authority(&from)?;
             if authority.valid_until() < SystemTime::now() {
-                bail!("the authority has expired, so etcd's clients would refuse this certificate: {REPLACE}");
+                bail!("the CA has expired, so etcd's clients would refuse this certificate\n{REPLACE}");
             }
             warn_if_outlived(&authority, &out);
             let hosts = if authority.has_name_constraints() { hosts } else { with_loopback(hosts) };
@@ -108,7 +108,7 @@ fn warn_if_outlived(authority: &CertificateAuthority, out: &OutArgs) {
         Ok(left) => format!("expires in {} days, before this certificate", left.as_secs() / (24 * 3600)),
         Err(_) => "has expired".to_owned(),
     };
-    let text = format!("the authority {what}. etcd's clients refuse an expired authority: {REPLACE}");
+    let text = format!("the CA {what}, and etcd's clients refuse an expired CA\n{REPLACE}");
     output::hint(&output::labelled("warning", &text));
 }
 
@@ -120,10 +120,10 @@ impl OutArgs {
 
 fn load_authority(args: &AuthorityArgs) -> Result<CertificateAuthority> {
     if args.dir.is_file() {
-        bail!("{} is a file: --ca takes the folder with ca.pem, ca.key and {CLUSTER_FILE}", args.dir.display());
+        bail!("{} is a file\n--ca takes the directory with ca.pem, ca.key and {CLUSTER_FILE}", args.dir.display());
     }
     CertificateAuthority::load(&args.dir.join("ca.pem"), &args.dir.join("ca.key"))
-        .context("cannot use the certificate authority (`raft-node cert ca` makes one)")
+        .context("cannot use the CA\n`raft-node cert ca` makes one")
 }
 
 /// Loads the authority, and the name of its cluster.
@@ -146,7 +146,7 @@ pub(super) fn load(args: &AuthorityArgs) -> Result<(CertificateAuthority, String
 /// An authority that another tool has made may be restricted, so that what it signs here is of no use.
 fn check(authority: &CertificateAuthority, issued: &Credentials) -> Result<()> {
     TlsIdentity::from_pem(&authority.credentials().cert_pem, &issued.cert_pem, &issued.key_pem)
-        .context("the authority in ca.pem cannot issue this certificate")?;
+        .context("the CA in ca.pem cannot issue this certificate")?;
     Ok(())
 }
 

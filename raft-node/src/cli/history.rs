@@ -26,13 +26,13 @@ pub(super) enum HistoryCommand {
     Status(ClientArgs),
     /// Switch history on, for good
     ///
-    /// The keys stay. Writes then cost more, and old values take room until they are compacted.
+    /// The keys stay. Writes then cost more, and old values take space until they are compacted.
     Enable(ClientArgs),
-    /// Give up old revisions, and free their room
+    /// Discard old revisions, and free their space
     Compact(CompactArgs),
-    /// Skip revisions and give up all before, so that watches end and caches start over
+    /// Skip revisions and discard all earlier ones, so that watches end and caches start over
     ///
-    /// For a cluster that runs. `restore` and `recover` take --bump-revision, which acts before any client returns.
+    /// For a running cluster. `restore` and `recover` take --bump-revision, which acts before any client returns.
     Bump(BumpArgs),
 }
 
@@ -110,8 +110,9 @@ async fn compact(client: &Client, oldest: Option<i64>) -> Result<String> {
             let revision = state(client).await?.revision;
             compact_before(client, revision).await?;
             Ok(format!(
-                "gave up the revisions before {revision}; {FREED}. To free what the last write has replaced or deleted, \
-                 repeat this as an administrator, when all members are running and upgraded"
+                "gave up the revisions before {revision}; {FREED}\n\
+                 to free what the last write replaced or deleted, repeat this as an administrator when all members \
+                 are running and upgraded"
             ))
         }
         Err(error) => Err(error),

@@ -38,16 +38,16 @@ pub(super) struct MemberArgs {
 enum MemberCommand {
     /// Show the members, as the leader knows them
     List,
-    /// Add a node: first as a learner, and once it has caught up with a vote
+    /// Add a node as a learner, and promote it to a voter once it has caught up
     ///
-    /// Start the node itself first, with an empty data directory and `raft-node serve --join`. It needs no addresses of
-    /// other nodes: the members find it at ADDRESS.
+    /// Start the node itself first, with an empty data directory. It needs no addresses of other nodes: the members
+    /// find it at ADDRESS.
     Add(AddArgs),
-    /// Give learners their votes, all in one change
+    /// Promote learners to voters, all in one change
     Promote(PromoteArgs),
-    /// Take the votes from members, all in one change
+    /// Demote voters to learners, all in one change
     ///
-    /// They become learners: they go on getting every write. The leader may be one of them, and hands over.
+    /// Learners still get every write. The leader may be one of them, and then transfers its leadership.
     Demote(DemoteArgs),
     /// Change the address or the name of a member
     ///
@@ -57,14 +57,14 @@ enum MemberCommand {
     Update(UpdateArgs),
     /// Remove nodes; the leader may be one of them
     ///
-    /// Nodes that were removed can be stopped. To bring one back, also after its disk was lost, start it with an empty
-    /// data directory and `--join`, and add it again. A node with copies of shards is refused: use
+    /// Nodes that were removed can be stopped. To bring one back, start it with an empty data directory, and add it
+    /// again. For a lost disk, use `raft-node member replace`. A node with copies of shards is refused: use
     /// `raft-node shards remove-node`.
     Remove(RemoveArgs),
-    /// Let a node whose disk is lost take its place again
+    /// Replace a member that has lost its disk, under the same id
     ///
     /// Start the node first, with an empty data directory. The former member is removed, and the node is added in its
-    /// role. If this is interrupted, repeat it: it then adds the node, and gives it a vote. With shards, the command
+    /// role. If this is interrupted, repeat it: it then adds the node as a voter. With shards, the command
     /// ends when the node has all its copies again.
     Replace(replace::ReplaceArgs),
 }
@@ -77,7 +77,7 @@ struct AddArgs {
     /// Where the other nodes reach it, `host:port`
     #[arg(value_parser = parse_peer_address)]
     address: String,
-    /// Name of the node for people, if its own settings have none
+    /// Display name of the node, if its own settings have none
     #[arg(long, value_parser = parse_name)]
     name: Option<String>,
     /// Leave it a learner: it gets every write and has no vote
@@ -93,10 +93,10 @@ struct PromoteArgs {
     /// Ids of the nodes
     #[arg(required = true, value_name = "ID", value_parser = clap::value_parser!(u64).range(1..))]
     ids: Vec<u64>,
-    /// Remove these members in the same change, dead voters perhaps: 3, or 3,4
+    /// Remove these members, such as failed voters, in the same change: 3, or 3,4
     #[arg(long, value_name = "ID", value_delimiter = ',', value_parser = clap::value_parser!(u64).range(1..))]
     replace: Vec<u64>,
-    /// Promote them even if they lack part of the log, or if too few voters have been heard lately: writes may have to
+    /// Promote them even if they are behind, or if too few voters have answered recently: writes may have to
     /// wait for them. A node that is no member must still be added first
     #[arg(long)]
     force: bool,
@@ -107,7 +107,7 @@ struct DemoteArgs {
     /// Ids of the nodes
     #[arg(required = true, value_name = "ID", value_parser = clap::value_parser!(u64).range(1..))]
     ids: Vec<u64>,
-    /// Do this even if too few of the voters that remain have been heard lately: the cluster may not be able to go on
+    /// Do this even if too few of the voters that remain have answered recently: the cluster may lose its quorum
     #[arg(long)]
     force: bool,
 }
@@ -120,7 +120,7 @@ struct UpdateArgs {
     /// Where the other nodes reach it, `host:port`
     #[arg(long, required_unless_present = "name", value_parser = parse_peer_address)]
     address: Option<String>,
-    /// Name of the node for people
+    /// Display name of the node
     #[arg(long, value_parser = parse_name)]
     name: Option<String>,
 }
@@ -134,7 +134,7 @@ struct RemoveArgs {
     /// Ids of the nodes. They leave together, in one change
     #[arg(required = true, value_name = "ID", value_parser = clap::value_parser!(u64).range(1..))]
     ids: Vec<u64>,
-    /// Do this even if too few of the voters that remain have been heard lately: the cluster may not be able to go on
+    /// Do this even if too few of the voters that remain have answered recently: the cluster may lose its quorum
     #[arg(long)]
     force: bool,
 }
@@ -228,27 +228,30 @@ fn refusal(id: NodeId, found: Option<&NodeStatus>, newest: &NodeStatus) -> Optio
     let is_led = found.is_some_and(|found| found.leader.is_some() && found.leader == newest.leader);
     Some(match (verdict, newest.members.get(&id)) {
         (Some(Ok(Verdict::Successor)), Some(member)) => format!(
-            "the node that answers has another data directory than node {id}, which is a member ({}): \
-             remove that first: `raft-node member remove {id}`",
+            "node {id} is a member ({}), but the node that answers has another data directory\n\
+             if its disk was lost, run `raft-node member replace {id}`",
             member.role
         ),
         // A learner that does not answer is left to the leader, which knows how far it has come.
         (None, Some(member)) if member.is_learner() => return None,
         (None | Some(Err(Obstacle::NotJoining)), Some(member)) => format!(
-            "node {id} is a member already: {}. If its disk was lost, remove it first: `raft-node member remove {id}`, \
-             move its data directory aside, and start it with --join",
+            "node {id} is a member already: {}\n\
+             if its disk was lost, start it with an empty data directory, and run `raft-node member replace {id}`",
             member.role
         ),
         // A script that waits for success must not take this for a voter that works.
         (Some(Ok(Verdict::Member)), Some(member)) if !member.is_learner() && !is_led => {
             format!(
-                "node {id} is a member already: {}. But it does not follow the leader: see `raft-node status`",
+                "node {id} is a member already: {}, but it does not follow the leader\nsee `raft-node status`",
                 member.role
             )
         }
         (Some(Err(obstacle)), _) if obstacle.is_in_program() => format!("node {id} {obstacle}"),
         (Some(Err(obstacle)), _) => {
-            format!("node {id} {obstacle}: move its data directory aside, and start it again with --join")
+            format!(
+                "node {id} {obstacle}\n\
+                 move its data directory aside, and restart it without `join = false` in its settings"
+            )
         }
         (Some(Ok(_)) | None, _) => return None,
     })
@@ -286,14 +289,14 @@ impl Operator<'_> {
         let info = MemberInfo { address: address.clone(), name };
         let identity = match known {
             Some(member) if member.address == *address => member.identity,
-            _ => answer.map(|found| found.identity).with_context(|| {
-                format!("node {id} does not answer at {address}: start it first, with `raft-node serve --join`")
-            })?,
+            _ => answer
+                .map(|found| found.identity)
+                .with_context(|| format!("node {id} does not answer at {address}\nstart it first"))?,
         };
         let goal = Goal { id, identity: Some(identity), info: Some(info), votes: !args.learner, in_place_of: None };
         let mut steps = match goal.steps(&newest.members) {
             Err(Conflict::Votes(_)) => {
-                bail!("node {id} is a member already, and votes: `raft-node member demote {id}` makes it a learner")
+                bail!("node {id} is a member already, and votes\n`raft-node member demote {id}` makes it a learner")
             }
             steps => steps?,
         };
@@ -314,14 +317,14 @@ impl Operator<'_> {
                 let now = self::newest(&self.client).await.unwrap_or_default();
                 let unsent = now.unsent_snapshots.get(&id).map(|why| format!("; it did not get a snapshot: {why}"));
                 bail!(
-                    "node {id} remains a learner: {why}{}; `raft-node member promote {id}` tries again",
+                    "node {id} remains a learner: {why}{}\n`raft-node member promote {id}` tries again",
                     unsent.unwrap_or_default()
                 )
             }
             // The node was added, so the exit code must not say that nothing was changed.
             Err(error @ Error::Timeout { .. }) if !known.is_some_and(Member::is_voter) => {
                 bail!(
-                    "node {id} was added, and remains a learner: {error}; `raft-node member promote {id}` tries again"
+                    "node {id} was added, and remains a learner: {error}\n`raft-node member promote {id}` tries again"
                 )
             }
             Err(error) => Err(error.into()),
@@ -405,8 +408,8 @@ impl Operator<'_> {
             {
                 let called = if name.is_empty() { String::new() } else { format!(", and is called {name}") };
                 bail!(
-                    "node {id} runs, and says that it is at {address}{called}: change that in its own file \
-                     (`name`, `advertise`, or its entry in `[peers]`), and restart it"
+                    "node {id} runs, and says that it is at {address}{called}\n\
+                     change `name`, `advertise` or its entry in `[peers]` in its own file, and restart it"
                 );
             }
         }

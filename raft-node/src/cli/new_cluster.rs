@@ -22,10 +22,10 @@ pub(super) struct NewClusterArgs {
     /// TOML file of a client or of a node [default: a node's variables, or else a client's, such as `RAFT_CLIENT_CONFIG`]
     #[arg(long, value_name = "FILE", env = "RAFT_NODE_CONFIG")]
     pub(super) config: Option<PathBuf>,
-    /// Instead of `node.data_dir`. That of a member that was started as etcd needs no settings
+    /// Instead of `node.data_dir`. The directory of a member in etcd mode needs no settings
     #[arg(long, value_name = "DIR")]
     data_dir: Option<PathBuf>,
-    /// With a client's file: go on without the answer of this node, which must have no data of a cluster
+    /// With a client's file: continue without the answer of this node, which must have no data of a cluster
     #[arg(long, value_name = "ID", value_delimiter = ',', value_parser = clap::value_parser!(u64).range(1..))]
     without: Vec<u64>,
     /// With a client's file: how long the nodes may take to answer, like 5 (seconds) or 2m [default: 5s, or `timeout_ms` of the file]

@@ -10,7 +10,7 @@ pub(super) const PARENT: &str = "RAFT_DEV_PARENT";
 pub(super) fn end_with_parent() -> Result<()> {
     let Ok(parent) = std::env::var(PARENT) else { return Ok(()) };
     die_with_parent().context("cannot tie the node to `raft-node dev`")?;
-    ensure!(Pid::as_raw(getppid()).to_string() == parent, "`raft-node dev`, which has started this node, has ended");
+    ensure!(Pid::as_raw(getppid()).to_string() == parent, "`raft-node dev`, which has started this node, has exited");
     Ok(())
 }
 

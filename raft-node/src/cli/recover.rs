@@ -30,7 +30,7 @@ pub(super) fn run(args: &RecoverArgs) -> Result<Done> {
     let survivor = stopped::node(&config)?;
     let status = survivor.status().clone();
     if status.last_log.index == LogIndex::ZERO {
-        bail!("node {id} remembers nothing in {dir}: there is nothing to begin with");
+        bail!("node {id} has no data in {dir}, so there is nothing to recover");
     }
     let stored = *survivor.machine.monitor().progress().borrow();
     let Switches { has_history, is_upgraded } =
@@ -138,7 +138,7 @@ fn describe(status: &Status, dir: &str) -> String {
         list(membership.learners()),
     );
     if !membership.is_voter(*id) || membership.identity(*id) != status.identity {
-        text += "This node has no vote there: it was removed, or has not caught up. It may lack much.\n";
+        text += "This node is no voter: it was removed, or has not caught up. It may be far behind.\n";
     }
     text
 }
@@ -156,17 +156,24 @@ fn outlook(status: &Status) -> String {
         "All that it has was committed.".to_owned()
     };
     format!(
-        "Only for when a majority of the voters is lost for good. Of several nodes that are left take the one whose last entry has the highest term, and of these the highest index.\n\
-         Node {id} would be the only voter.\n- What it does not have is lost, acknowledged or not.\n- {uncertain}\n{}",
+        "Use this only after permanent quorum loss. Of the surviving nodes, take the one whose last entry has the \
+         highest term, and then the highest index.\n\
+         Node {id} would be the only voter.\n\
+         - What it does not have is lost, acknowledged or not.\n\
+         - {uncertain}\n\
+         {}",
         others(status)
     )
 }
 
 fn others(status: &Status) -> String {
     format!(
-        "- The others ({}) belong to the cluster that was. They stop when they find this node at its address, and keep their files.\n\
-         - To add a node, under an old id or a new one, move its data directory aside, and run `raft-node serve --join`, then `raft-node member add ID ADDRESS`. \
-         Without --join, nodes without data may begin another cluster.",
+        "- The others ({}) belong to the old cluster. They stop when they find this node at its address, and keep \
+         their files.\n\
+         - To add a node, under an old id or a new one, move its data directory aside, start it, and run \
+         `raft-node member add ID ADDRESS`.\n\
+         - Remove `join = false` from its settings first: with that, nodes without data may bootstrap a second \
+         cluster (split brain).",
         list(&lost(status))
     )
 }

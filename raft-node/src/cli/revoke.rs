@@ -15,13 +15,13 @@ const ISSUED: &str = "issued";
 
 #[derive(Debug, Args)]
 pub(super) struct Revoked {
-    /// A certificate. The folder `issued` of the authority has a copy of each
+    /// A certificate. The CA's directory `issued` has a copy of each
     #[arg(value_name = "FILE", required_unless_present = "serials")]
     files: Vec<PathBuf>,
     /// The serial number of a certificate whose file is lost, in hexadecimal digits
     #[arg(long = "serial", value_name = "NUMBER")]
     serials: Vec<Serial>,
-    /// Revoke a --serial although the folder `issued` has no certificate with that number
+    /// Revoke a --serial although the directory `issued` has no certificate with that number
     #[arg(long)]
     force: bool,
 }
@@ -43,8 +43,8 @@ pub(super) fn run(authority: &CertificateAuthority, dir: &Path, revoked: &Revoke
         // A mistyped number would revoke nothing, and look like a success.
         ensure!(
             revoked.force || list.contains(serial) || has_issued(authority, dir, serial),
-            "nothing was revoked: {} has no certificate with the serial number {serial}. Check the number. If it is \
-             right, --force revokes it",
+            "nothing was revoked: {} has no certificate with the serial number {serial}\n\
+             check the number; if it is right, --force revokes it",
             dir.join(ISSUED).display()
         );
     }
@@ -54,7 +54,7 @@ pub(super) fn run(authority: &CertificateAuthority, dir: &Path, revoked: &Revoke
         lines.push(format!("the certificate with the serial number {serial} {what}"));
     }
     write_list(authority, &list, &path)?;
-    let which = if has_list { "" } else { ", a new list," };
+    let which = if has_list { "" } else { ", a new CRL," };
     lines.push(format!("Copy {}{which} to every node, over the file that `crl` in [tls] names.", path.display()));
     let number = RevocationList::load(&path)?.version().number;
     lines.push(format!("`raft-node status` then shows {number} in the column CRL for each node."));

@@ -79,7 +79,7 @@ fn check_certificates(config: &NodeConfig) -> Result<()> {
             if is_stream(path) {
                 bail!(
                     "`{section}.{key}` is {}, a pipe or a device, but must be a regular file: a node reads it again \
-                     to notice a renewal",
+                     after a renewal",
                     path.display()
                 );
             }

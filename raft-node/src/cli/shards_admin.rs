@@ -198,16 +198,17 @@ impl Operator {
             Some(node) => node,
             None => self.admin.best_copy(shard).await?.with_context(|| {
                 format!(
-                    "no node that answers has a copy of shard {shard}. Start one that has, name one with a copy that was set \
-                     aside with --node, or run `raft-node shards restore-shard` or `raft-node shards begin-empty`"
+                    "no node that answers has a copy of shard {shard}\n\
+                     start one that has, name one with a set-aside copy with --node, or run `raft-node shards \
+                     restore-shard` or `raft-node shards begin-empty`"
                 )
             })?,
         };
         let loss = format!(
-            "Shard {shard} would go on from the copy at node {node}, with {copies} copies. Commands that this copy lacks would be \
-             lost, acknowledged or not."
+            "Shard {shard} would continue from the copy at node {node}, with {copies} copies. Commands that this copy \
+             lacks would be lost, acknowledged or not."
         );
-        let made = format!("shard {shard} goes on from the copy at node {node}, with {copies} copies");
+        let made = format!("shard {shard} continues from the copy at node {node}, with {copies} copies");
         if from_older_copy {
             confirmed(&renewed.target, loss, self.admin.recover_from_older_copy(node, shard, copies), made).await
         } else {

@@ -133,8 +133,8 @@ async fn request(client: &Client, answers: Answers, id: u32, wait: Duration) -> 
         Ok(Checksum::request(id))
     } else {
         bail!(
-            "no node computes checksums: they run a state machine of their own. `Raft::checks` \
-             compares the entries of those. Nothing was written"
+            "no node computes checksums, because they run a state machine of their own; nothing was written\n\
+             `Raft::checks` compares the entries of such nodes"
         )
     }
 }
@@ -192,8 +192,8 @@ pub(super) fn check_histories<'a>(statuses: impl Iterator<Item = &'a NodeStatus>
     }
     let each = found_by.iter().map(|(node, others)| format!("node {node} differs from node {}", list(others)));
     bail!(
-        "the cluster has two histories: {}. Each may have the only copy of acknowledged writes, so keep all files, and \
-         choose one (docs/operations.md, \"Two histories\")",
+        "the logs have diverged (split brain): {}\n\
+         each side may have the only copy of acknowledged writes: keep all files, and see docs/server/corruption.md",
         each.collect::<Vec<_>>().join("; ")
     )
 }

@@ -26,7 +26,7 @@ pub(super) struct WatchArgs {
     /// Begin with the changes of this revision [default: with the next change]
     #[arg(long, value_name = "REVISION", value_parser = clap::value_parser!(i64).range(1..))]
     from: Option<i64>,
-    /// End after so many changes
+    /// Exit after this many changes
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
     count: Option<u64>,
     #[command(flatten)]

@@ -132,9 +132,8 @@ impl PeerTrust {
     pub fn check(&self) -> Result<(), String> {
         match self {
             PeerTrust::Nobody => Err(format!(
-                "members of raft-node always speak TLS with each other: give all of them the same {PEER_SECRET} \
-                 (`openssl rand -hex 32`), or https peer URLs with --peer-cert-file, --peer-key-file and \
-                 --peer-trusted-ca-file"
+                "peers always use TLS: give all members the same {PEER_SECRET} (`openssl rand -hex 32`), or https \
+                 peer URLs with --peer-cert-file, --peer-key-file and --peer-trusted-ca-file"
             )),
             PeerTrust::Certificates(_) | PeerTrust::Secret(_) | PeerTrust::Both { .. } => Ok(()),
         }

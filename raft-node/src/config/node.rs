@@ -610,11 +610,13 @@ impl NodeConfig {
         let mut peers = match peers.is_empty() {
             true if join => BTreeMap::new(),
             true if joins_by_itself => {
-                let problem = "must name every node with which the cluster begins, since the data directory has the file NEW_CLUSTER";
+                let problem = "must name every initial member, since the data directory has the file NEW_CLUSTER";
                 return Err(source.invalid("peers", problem));
             }
             true => {
-                let problem = "must name every node with which the cluster begins; one that is added later needs no `join = false` in `[node]`";
+                let problem = "must name every initial member; for a node that is added later, remove `join = false` \
+                    from \
+                     `[node]`";
                 return Err(source.invalid("peers", problem));
             }
             false => source.addresses("peers", peers)?,
@@ -718,7 +720,8 @@ impl RaftSection {
         }
         if config.heartbeat_interval * 2 > config.election_timeout {
             let problem = format!(
-                "is {}, but must be at most half of `raft.election_timeout_ms` ({}), so that one lost heartbeat does not cost the leader its office",
+                "is {}, but must be at most half of `raft.election_timeout_ms` ({}), so that one lost heartbeat \
+                 causes no election",
                 config.heartbeat_interval.as_millis(),
                 config.election_timeout.as_millis()
             );
@@ -740,7 +743,7 @@ impl RaftSection {
                 return Err(source.invalid("raft.lease_drift_per_mille", problem));
             }
             if !config.check_quorum {
-                let problem = "needs `raft.check_quorum`: without it nobody keeps the promise that a lease rests on";
+                let problem = "needs `raft.check_quorum`, without which a lease is not safe";
                 return Err(source.invalid("raft.lease_drift_per_mille", problem.to_owned()));
             }
             config.lease = Some(Lease { drift_per_mille });

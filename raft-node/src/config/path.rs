@@ -33,7 +33,7 @@ fn check_beside(folder: &Path, path: &Path) -> Result<(), String> {
     } else if is_all_new && text.starts_with('~') {
         "only a shell expands `~`: write the full path"
     } else if is_all_new && text == "-" {
-        "`-` does not stand for standard input or output here: name a regular file or a folder"
+        "`-` does not stand for standard input or output here: name a regular file or a directory"
     } else if text.contains("://") {
         "it is a URL: write a path on this machine"
     } else if is_drive || text.contains('\\') {
@@ -100,9 +100,10 @@ impl Source<'_> {
         const KEY: &str = "node.data_dir";
         let dir = self.resolve(KEY, self.folder(KEY), path)?;
         let problem = if path.as_os_str().is_empty() {
-            "is empty, perhaps from a variable that was not set, but must name a folder"
+            "is empty, perhaps from a variable that was not set, but must name a directory"
         } else if path.is_relative() && self.file_with(KEY).is_some_and(is_descriptor) {
-            "is relative to the file, but this one is a stream and has no folder: write the full path, or give --data-dir"
+            "is relative to the file, but that is a stream and has no directory: write the full path, or give \
+             --data-dir"
         } else {
             return Ok(dir);
         };

@@ -83,7 +83,7 @@ pub(super) fn require_direct_io() {
     let (dir, page) = (tempfile::tempdir().unwrap(), Page([1; PAGE]));
     let file = rustix::fs::open(dir.path().join("probe"), OFlags::WRONLY | OFlags::CREATE | OFlags::DIRECT, Mode::RWXU);
     let written = file.and_then(|file| rustix::io::pwrite(file, &page.0, PAGE as u64));
-    written.expect("this test needs direct I/O: set `TMPDIR` to a folder on a disk");
+    written.expect("this test needs direct I/O: set `TMPDIR` to a directory on a disk");
 }
 
 /// These tests need `TMPDIR` on a disk, and so belong to the full tier.

@@ -217,7 +217,7 @@ impl JournalStorage {
                 create(dir, owner, options.limit())?
             }
             None => {
-                let what = "its segments are missing; what this node has promised is not known any more".to_owned();
+                let what = "its segments are missing, and with them this node's term and vote".to_owned();
                 return Err(StorageError::Damaged { place: dir.display().to_string(), what });
             }
         };
@@ -658,7 +658,7 @@ fn small() -> Options {
 fn check_dir(dir: &Path, marks: &MarkFile) -> Result<(), StorageError> {
     let (numbers, others) = file::list(dir).map_err(|error| StorageError::engine("list the log's directory", error))?;
     if !numbers.is_empty() && !has_database(&dir.join(META))? {
-        let what = format!("its folder `{META}` is missing; which groups were deleted is not known any more");
+        let what = format!("its directory `{META}` is missing; which groups were deleted is not known any more");
         return Err(StorageError::Damaged { place: dir.display().to_string(), what });
     }
     let strange = |found| Err(StorageError::NotALog { dir: dir.to_owned(), found });

@@ -153,9 +153,10 @@ pub(super) fn replay(
                 let useless: Vec<u64> = numbers.iter().copied().filter(|number| *number < begun[from].number).collect();
                 if !useless.is_empty() {
                     let why = refused.map(|refused| refused.to_string());
-                    tracing::error!(segments = ?useless, why, "a part of the log is damaged that is not needed any more: it is removed");
+                    tracing::error!(segments = ?useless, why, "a part of the log that is no longer needed is corrupt, \
+                        and is removed");
                 }
-                remove(dir, &useless).map_err(|error| StorageError::engine("remove a damaged segment", error))?;
+                remove(dir, &useless).map_err(|error| StorageError::engine("remove a corrupt segment", error))?;
                 return Ok(Some(found));
             }
             Ok(None) => break,
@@ -280,14 +281,15 @@ impl Replay<'_> {
                 // At the very end, this may be a write that was interrupted. With another frame behind it, it is
                 // damage.
                 if is_last && let Some(later) = frame::find(bytes, place, at) {
-                    let what = format!("no frame at {at}, but one at {later}: something in between is damaged");
+                    let what = format!("no frame at {at}, but one at {later}: something in between is corrupt");
                     return Err(damaged(self.dir, title.number, &what));
                 }
                 if bytes.get(at..).is_some_and(|rest| frame::was_begun(rest, place, previous)) {
                     tracing::warn!(
                         segment = title.number,
                         offset = at,
-                        "the last write to the log is incomplete and is left out: the power failed before it was done, or the disk has damaged it since"
+                        "the last write to the log is incomplete and is left out: the power failed before it was \
+                         done, or the disk has corrupted it since"
                     );
                 }
                 return Ok(Ends { last, end: at as u64, previous });

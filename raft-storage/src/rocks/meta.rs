@@ -162,7 +162,7 @@ pub(crate) fn encode_founders(key: &MetaKey, founders: &Founders) -> Vec<u8> {
 }
 
 pub(crate) fn decode_founders(key: &[u8], group: GroupId, value: &[u8]) -> Result<Founders, StorageError> {
-    let place = &format!("{:#}: the founders", group.name());
+    let place = &format!("{:#}: the initial members", group.name());
     let mut fields = Fields { rest: unseal(key, value, place)?, place };
     if fields.format_up_to(RETURNED_FORMAT)? == RETURNED_FORMAT {
         let index = LogIndex(fields.u64()?);
@@ -257,7 +257,7 @@ pub(crate) fn decode_log_start(key: &[u8], group: GroupId, value: &[u8]) -> Resu
     let id = LogId::new(Term(fields.u64()?), id);
     let link = u32::from_be_bytes(fields.take()?);
     if id.index > LogIndex::MAX {
-        return Err(damaged(place, "its index is beyond all belief"));
+        return Err(damaged(place, "its index is out of range"));
     }
     if format == VALUE_FORMAT {
         fields.end()?;
@@ -377,7 +377,7 @@ mod tests {
             assert!(refuse(&|value| value.truncate(20)).contains("short"));
             assert!(refuse(&|value| value[0] = 3).contains("format 3"));
             assert!(refuse(&|value| value[0] = 0).contains("format 0"));
-            assert!(refuse(&|value| value[1] = 0xff).contains("belief"));
+            assert!(refuse(&|value| value[1] = 0xff).contains("out of range"));
         }
         for first in [0, 9] {
             let bad = encode_log_start(&key, &LogStart { first: LogIndex(first), ..new.clone() });

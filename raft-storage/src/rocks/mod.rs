@@ -280,7 +280,7 @@ impl RocksStorage {
                 let value = meta::encode_founders(&key, &Founders::Voters(voters.to_vec()));
                 self.db
                     .put_cf_opt(column(&self.db, META)?, key, value, &self.synced)
-                    .map_err(|error| StorageError::engine("write the founders", error))
+                    .map_err(|error| StorageError::engine("write the initial members", error))
                     .inspect_err(|error| self.poison.by(error))?;
                 self.groups.entry(group).or_default();
                 Ok(())
@@ -293,7 +293,7 @@ impl RocksStorage {
         self.poison.check()?;
         self.db
             .delete_cf_opt(column(&self.db, META)?, meta::key(group, meta::Tag::Founders), &self.synced)
-            .map_err(|error| StorageError::engine("delete the founders", error))
+            .map_err(|error| StorageError::engine("delete the initial members", error))
             .inspect_err(|error| self.poison.by(error))
     }
 

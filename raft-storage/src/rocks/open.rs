@@ -53,7 +53,7 @@ pub(super) fn open(
             if found < format {
                 return Err(not_a_log(
                     dir,
-                    format!("it has format {found}, as the folder `meta` within a journal has"),
+                    format!("it has format {found}, as the directory `meta` within a journal has"),
                 ));
             }
             incarnation

@@ -70,7 +70,7 @@ pub(super) fn scan(db: &DB, options: &Options) -> Result<Scanned, StorageError> 
     }
     check_iterator(&iter)?;
     if newest > Generation::MAX {
-        let what = format!("its generation {} is beyond all belief", newest.0);
+        let what = format!("its generation {} is out of range", newest.0);
         return Err(StorageError::Damaged { place: "the log".to_owned(), what });
     }
     Ok(Scanned { groups, ledger, generation: newest.next() })

@@ -18,7 +18,8 @@ impl RocksStorage {
     pub(super) fn stored_founders(&self, group: GroupId) -> Result<Option<Founders>, StorageError> {
         self.poison.check()?;
         let key = meta::key(group, Tag::Founders);
-        let found = self.db.get_cf(column(&self.db, META)?, key).map_err(|error| read_error("the founders", error))?;
+        let found =
+            self.db.get_cf(column(&self.db, META)?, key).map_err(|error| read_error("the initial members", error))?;
         found.map(|value| meta::decode_founders(&key, group, &value)).transpose()
     }
 

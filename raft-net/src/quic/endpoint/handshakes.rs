@@ -42,7 +42,7 @@ pub(super) async fn accept(shared: Arc<Shared>, endpoint: Endpoint) {
     // `QuicTransport::stop` aborts this task before it closes the endpoint. If that happened on another thread just now,
     // the task ends here. Otherwise the socket has failed.
     tokio::task::yield_now().await;
-    tracing::error!("the UDP socket has failed: this node hears nobody any more");
+    tracing::error!("the UDP socket has failed: this node receives no more packets");
     let _ = shared.inbound.send(Inbound::SocketLost).await;
 }
 

@@ -41,7 +41,7 @@ fn a_list_keeps_its_entries_and_takes_only_certificates_of_its_authority() {
     let client = ca.issue_client("c", "x", DEFAULT_VALIDITY).unwrap();
     let with_authority = saved(&format!("{}{}", ca.credentials().cert_pem, client.cert_pem));
     assert_eq!(ca.serials_in(&with_authority).unwrap(), [client.serial().unwrap()]);
-    assert!(other.serials_in(&with_authority).unwrap_err().to_string().contains("another authority"));
+    assert!(other.serials_in(&with_authority).unwrap_err().to_string().contains("another CA"));
     assert!(ca.serials_in(&saved(&ca.credentials().cert_pem)).is_err());
 
     let mut list = RevocationList::default();

@@ -247,6 +247,6 @@ async fn an_old_or_unknown_protocol_is_refused_with_the_way_to_upgrade() {
         assert_rejected(&mut victim, Reject::Handshake).await;
         // A node that dials an old node gets the same alert, and logs this explanation.
         let why = raft_net::explain(&refusal);
-        assert!(why.contains("upgrade all nodes to 0.4.0 first, or stop them all and upgrade them together"), "{why}");
+        assert!(why.contains("to 0.4.0 first, or stop all nodes and upgrade them together"), "{why}");
     }
 }

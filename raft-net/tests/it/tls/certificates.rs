@@ -70,7 +70,7 @@ fn no_certificate_of_a_bundle_is_skipped_in_silence() {
         assert!(error.contains("the-ca") && error.contains("not alone on its line"), "{layout}: {error}");
     }
     let without_end = other.replace("-----END CERTIFICATE-----\n", "");
-    assert!(refusal([without_end.into(), file("ca.pem")].concat()).contains("cut off"));
+    assert!(refusal([without_end.into(), file("ca.pem")].concat()).contains("truncated"));
     let obsolete = other.replace(" CERTIFICATE", " X509 CERTIFICATE");
     assert!(refusal([file("ca.pem"), obsolete.into()].concat()).contains("obsolete label"));
 }
@@ -164,8 +164,8 @@ fn what_cannot_be_used_is_refused_with_its_file_and_the_cause() {
         (node.replace("EC PRIVATE", "PUBLIC").into(), "only a public key"),
         (BASE64.encode(node.as_bytes()).into(), "base64 -d"),
         (body.into(), "without the lines"),
-        (node[..node.len() - 40].into(), "cut off"),
-        (without_a_line("rsa.key").into(), "damaged"),
+        (node[..node.len() - 40].into(), "truncated"),
+        (without_a_line("rsa.key").into(), "corrupt"),
         (node.encode_utf16().flat_map(u16::to_be_bytes).collect(), "UTF-16 without a byte order mark"),
         (b" \r\n".into(), "empty"),
         (b"${KEY}".into(), "does not hold a private key"),
@@ -177,11 +177,11 @@ fn what_cannot_be_used_is_refused_with_its_file_and_the_cause() {
         ("ca.pem", "node.p12", "PKCS#12"),
         ("ca.pem", "node.p7b", "PKCS#7"),
         ("ca.pem", "node.key", "holds a private key, not a certificate"),
-        ("ca.pem", "version1.pem", "version 3, with a subject alternative name"),
+        ("ca.pem", "version1.pem", "version 3 and a SAN"),
         ("ca-rsa.pem", "sha1.pem", "RSA with SHA-1"),
         ("ca.pem", "marked-as-ca.pem", "CA:FALSE"),
         ("ca.pem", "by-intermediate.pem", "intermediate certificate is missing"),
-        ("ca-rsa.pem", "node.pem", "`CN=ca`, which is another authority"),
+        ("ca-rsa.pem", "node.pem", "another CA, `CN=ca`"),
     ] {
         refused([ca, cert, "node.key"].map(file), "the-cert", cause);
     }
@@ -190,7 +190,7 @@ fn what_cannot_be_used_is_refused_with_its_file_and_the_cause() {
     for mixed in [[text.as_bytes(), &utf16].concat(), [&utf16, text.as_bytes()].concat()] {
         refused([mixed, file("node.pem"), file("node.key")], "the-ca", "mixes UTF-8 and UTF-16");
     }
-    refused([without_a_line("ca.pem").into(), file("node.pem"), file("node.key")], "the-ca", "damaged");
+    refused([without_a_line("ca.pem").into(), file("node.pem"), file("node.key")], "the-ca", "corrupt");
     let dir = tempfile::tempdir().unwrap();
     let error = TlsIdentity::load(dir.path(), dir.path(), dir.path()).unwrap_err().to_string();
     assert!(error.contains(&format!("{}: Is a directory", dir.path().display())), "{error}");
@@ -315,10 +315,7 @@ async fn a_failed_handshake_says_whose_certificate_is_at_fault_and_why() {
     let (site, other) = (Site::new(), Site::new());
     let (alice, node) = (site.client_tls("alice"), Node::start(site.config(1)));
     let said = complaint(&alice, &Node::start(other.config(1))).await;
-    assert!(
-        said.ends_with("its certificate is signed by another authority than the CA that this end trusts"),
-        "{said}"
-    );
+    assert!(said.ends_with("its certificate is signed by another CA than the one that this end trusts"), "{said}");
     let said = complaint(&alice, &Node::start(site.config(2))).await;
     assert!(said.ends_with("is for node 2 of cluster `test`, not for node 1 of cluster `test`"), "{said}");
     let stranger = site.ca().issue_client("prod", "alice", DEFAULT_VALIDITY).unwrap();
@@ -326,5 +323,5 @@ async fn a_failed_handshake_says_whose_certificate_is_at_fault_and_why() {
     assert!(said.ends_with("is for node 1 of cluster `test`, not for node 1 of cluster `prod`"), "{said}");
     let (both, own) = ([&site, &other].map(|site| &*site.ca().credentials().cert_pem).concat(), other.client("alice"));
     let said = complaint(&TlsIdentity::from_pem(&both, &own.cert_pem, &own.key_pem).unwrap(), &node).await;
-    assert!(said.contains("refuses this end's certificate, which is signed by another authority"), "{said}");
+    assert!(said.contains("refuses this end's certificate, which is signed by another CA"), "{said}");
 }

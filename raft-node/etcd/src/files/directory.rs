@@ -85,7 +85,7 @@ impl Directory {
 
     fn with_log(folder: &Path, lock: File, log: &Summary, is_running: bool) -> Result<Self, Error> {
         let mut file = Reader::open(lock.try_clone()?)?;
-        let metadata = log.metadata.as_ref().ok_or_else(|| damaged("it lacks its log, in the folder wal"))?;
+        let metadata = log.metadata.as_ref().ok_or_else(|| damaged("it lacks its log, in the directory wal"))?;
         if !is_running {
             check_applied(consistent_index(&mut file)?, log)?;
         }
@@ -112,7 +112,7 @@ impl Directory {
 fn lock(folder: &Path) -> Result<(File, bool), Error> {
     let path = folder.join(DATABASE);
     if !path.try_exists()? {
-        return Err(damaged("it lacks the file snap/db; to begin empty, move the folder `member` away"));
+        return Err(damaged("it lacks the file snap/db; to start empty, move the directory `member` away"));
     }
     let file = File::open(path)?;
     // On a file system without locks, etcd does not run either.

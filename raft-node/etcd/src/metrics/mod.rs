@@ -121,7 +121,7 @@ impl Metrics {
             gauge(self.places.limit()),
         );
         let evicted = self.evicted_connections.clone();
-        etcd.register("evicted_connections", "Connections that were displaced, or have run out of time", evicted);
+        etcd.register("evicted_connections", "Connections that were evicted or have timed out", evicted);
         let refused = self.refused_connections.clone();
         etcd.register("refused_connections", "Connections beyond the limit, or without a valid certificate", refused);
         etcd.register("watchers", "Watchers, those of waiting locks and elections included", self.watchers.clone());

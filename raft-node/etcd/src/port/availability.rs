@@ -47,7 +47,7 @@ pub(crate) enum Unavailable {
     NoMember,
     #[error("the node is being repaired")]
     Repair,
-    #[error("the node applies nothing while the others go on: its disk hangs, or it waits for a snapshot")]
+    #[error("the node applies nothing while the others do: its disk hangs, or it waits for a snapshot")]
     Stalled,
     #[error("the node does not answer")]
     Blocked,

@@ -60,8 +60,8 @@ pub(crate) enum Refusal {
     #[error(transparent)]
     NotAClient(#[from] NotAClient),
     #[error(
-        "its certificate has no common name, so `[access]` cannot tell its rights: issue it with one (`-subj /CN=NAME`, \
-         or `raft-node cert client --name NAME`), or leave `[access]` empty"
+        "its certificate has no common name, which `[access]` needs: issue it with `-subj /CN=NAME` or `raft-node \
+         cert client --name NAME`, or leave `[access]` empty"
     )]
     Unnamed,
     #[error("it has no certificate, so `[access]` cannot tell its rights: give it one, or leave `[access]` empty")]

@@ -63,7 +63,7 @@ pub(crate) async fn alarm(client: Arc<Client>, request: pb::AlarmRequest) -> Res
         (AlarmAction::Activate, AlarmType::Corrupt) => {
             return Err(Status::new(
                 Code::Unimplemented,
-                "there is no alarm CORRUPT: a node that finds damage stops serving",
+                "there is no alarm CORRUPT: a node that finds corruption stops serving",
             ));
         }
         (AlarmAction::Activate | AlarmAction::Deactivate, AlarmType::Nospace) => {
@@ -154,11 +154,11 @@ async fn state_to_back_up(client: &Client) -> Result<Done<State>, Status> {
     let stale_backup = if client.api.node.announcement.is_some() {
         "stop it, and run `raft-node backup --stale --data-dir DIR FILE`"
     } else {
-        "run `raft-node backup --stale --config NODE.toml FILE` on its machine"
+        "run `raft-node backup --stale --config NODE.toml FILE` there"
     };
     let why = format!(
-        "this member has no majority, so a backup may lack writes that were acknowledged: take another member. To save \
-         the data of this one all the same, {stale_backup}. If the majority is lost for good, {} goes on with them",
+        "this member has no quorum, so a backup may lack acknowledged writes: use another member, or {stale_backup}. \
+         After quorum loss, see {}",
         kv_service.raft().advice().recover()
     );
     Err(status(Code::FailedPrecondition, why))

@@ -48,7 +48,7 @@ pub enum KvError {
         found: u32,
     },
     /// Its content contradicts itself.
-    #[error("{}: damaged: {what}", dir.display())]
+    #[error("{}: corrupt: {what}", dir.display())]
     Damaged {
         /// The directory.
         dir: PathBuf,

@@ -231,7 +231,7 @@ impl KvMonitor {
         let text = error.to_string();
         // `check` names the directory again.
         let why = text.strip_prefix(&format!("{}: ", self.0.dir.display())).unwrap_or(&text);
-        let why = why.strip_prefix("damaged: ").unwrap_or(why);
+        let why = why.strip_prefix("corrupt: ").unwrap_or(why);
         if error.is_damage() {
             Damage::record(&self.0.dir, why);
         }

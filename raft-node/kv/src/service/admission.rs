@@ -22,8 +22,9 @@ use crate::commands::{Command, Failure, Phase, Progress, Query};
 use crate::{auth, commands};
 
 /// What clients and probes are told of the alarm.
-pub const ALARM: &str = "the alarm NOSPACE is raised: if space is short, run `raft-node history compact`; if somebody has \
-                         raised it, `etcdctl alarm disarm` clears it";
+pub const ALARM: &str = "the alarm NOSPACE is raised: if space is short, run `raft-node history compact`; if it was \
+    raised by hand, run \
+     `etcdctl alarm disarm`";
 
 /// How a request is carried out that has passed all checks.
 enum Way {

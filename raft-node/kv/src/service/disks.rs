@@ -81,10 +81,10 @@ impl KvService {
     pub fn quota(&self) -> Option<Quota> {
         let limit = self.rules.quota_bytes?;
         let advice = if self.progress().phase == Phase::On {
-            "to regain space, run `raft-node history compact` (or `etcdctl compaction`); if that is not enough, delete \
-             keys and compact again, or raise `storage.quota_bytes` (`--quota-backend-bytes`) at all nodes"
+            "run `raft-node history compact`; if needed, delete keys and compact again, or raise \
+             `storage.quota_bytes` (`--quota-backend-bytes`) on all nodes"
         } else {
-            "to regain space, delete keys, or raise `storage.quota_bytes` (`--quota-backend-bytes`) at all nodes"
+            "delete keys, or raise `storage.quota_bytes` (`--quota-backend-bytes`) on all nodes"
         };
         Some(Quota { advice, limit, used: self.store().size_in_use() })
     }
@@ -126,10 +126,9 @@ impl KvService {
     /// How an operator regains space.
     pub fn advice_when_full(&self) -> &'static str {
         if self.progress().phase == Phase::On {
-            "to regain space, run `raft-node history compact` (or `etcdctl compaction`); if that is not enough, delete \
-             keys and compact again, or add space"
+            "run `raft-node history compact`; if needed, delete keys and compact again, or add space"
         } else {
-            "to regain space, delete keys, or add space"
+            "delete keys, or add space"
         }
     }
 

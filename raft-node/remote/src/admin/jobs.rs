@@ -64,7 +64,9 @@ impl Call<'_> {
                 Effect::None => return Err(ReplicaError::Unavailable(why)),
                 Effect::Idempotent if may_repeat => doubt = Some(why),
                 _ => {
-                    let why = format!("{why}; look at the placement and the troubles before you repeat the call");
+                    let why = format!(
+                        "{why}; check the placement and `raft-node shards troubles` before you repeat the call"
+                    );
                     return Err(ReplicaError::OutcomeUnknown(why));
                 }
             }

@@ -68,7 +68,7 @@ impl Manifest {
             let (manifest, count) = small_file::decode(FORMAT_WITH_COUNT, bytes)?;
             Some(Manifest { shard_count: Some(count), ..manifest })
         });
-        decoded.ok_or_else(|| format!("{name} is damaged, or was written by a newer version"))
+        decoded.ok_or_else(|| format!("{name} is corrupt, or was written by a newer version"))
     }
 
     /// The entry of a `shard`.
@@ -146,7 +146,7 @@ pub(crate) fn check_all(folder: &Path, manifest: &Manifest, only: Option<ShardId
 /// It is another, or cannot be read.
 pub fn check(file: &Path, listed: Listed) -> Result<(), String> {
     if checksum(file).map_err(|error| unreadable(file, &error))? != listed.checksum {
-        return Err(format!("{} is damaged, or does not belong to this backup", file.display()));
+        return Err(format!("{} is corrupt, or does not belong to this backup", file.display()));
     }
     Ok(())
 }

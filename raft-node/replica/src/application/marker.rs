@@ -56,7 +56,7 @@ impl Owner {
 fn read(dir: &Path) -> io::Result<Option<Content>> {
     match fs::read(dir.join(REPLICA)) {
         Ok(text) => toml::from_slice(&text).map(Some).map_err(|_| {
-            let why = format!("its file `{REPLICA}` is damaged: delete that, and the node writes it anew");
+            let why = format!("its file `{REPLICA}` is corrupt: delete that file, and the node writes a new one");
             io::Error::new(io::ErrorKind::InvalidData, why)
         }),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
@@ -231,7 +231,7 @@ mod tests {
             fs::write(dir.path().join(REPLICA), damaged).unwrap();
             assert!(
                 Marker::read(dir.path(), Owner::Replica)
-                    .is_err_and(|error| error.to_string().contains("`replica` is damaged"))
+                    .is_err_and(|error| error.to_string().contains("`replica` is corrupt"))
             );
         }
     }

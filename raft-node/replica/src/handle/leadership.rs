@@ -115,7 +115,7 @@ impl<A: Replicated> Leadership<A> {
                 Ok(Err(RequestError::Busy { retry_after })) => Failure::Busy(retry_after),
                 Ok(Err(RequestError::ShuttingDown)) => Failure::Stopped,
                 Ok(Err(RequestError::OutcomeUnknown)) => {
-                    return Err(ReplicaError::OutcomeUnknown("this node has ceased to lead".to_owned()));
+                    return Err(ReplicaError::OutcomeUnknown("this node has lost leadership".to_owned()));
                 }
                 Ok(Err(error)) => Failure::Refused(error.to_string()),
                 Err(_) => return Err(ReplicaError::OutcomeUnknown("it was not committed in time".to_owned())),

@@ -52,7 +52,7 @@ pub(crate) fn restore<A: Application>(node: EmptyNode<Machine<A>>, backup: &Path
                 Some(RestoreError::Machine(Failure::Application { why, .. })) => why.clone(),
                 _ => cause.to_string(),
             };
-            format!("{cause}. Mend the cause, and restore the backup into a new directory")
+            format!("{cause}. Fix the cause, and restore the backup into a new directory")
         }
         _ => return Err(error),
     };

@@ -75,8 +75,8 @@ pub(crate) enum Failure {
     )]
     Unknown(LogIndex, String),
     #[error(
-        "the command at index {0} has panicked: {1}. It is committed, and will be applied again at each start. Nothing \
-         is lost: start this node with a version of the program whose `apply` handles the command"
+        "the command at index {0} has panicked: {1}. Nothing is lost, but each start applies it again: run a version \
+         whose `apply` handles it"
     )]
     Panic(LogIndex, String),
     #[error(
@@ -96,10 +96,7 @@ pub(crate) enum Failure {
     OtherShardCount(u32),
     #[error(transparent)]
     Setting(AppError),
-    #[error(
-        "the application has failed to {action}: {why}. Nothing is lost: mend the cause and start the node again, and \
-         it goes on from the last commit"
-    )]
+    #[error("the application has failed to {action}: {why}. Nothing is lost: fix the cause and restart the node")]
     Application { action: String, why: String },
     #[error("the application's `records` does not return what its `commit` was given")]
     RecordsLost,
@@ -195,8 +192,8 @@ impl<A: Application> Machine<A> {
         (self.progress, self.sessions, self.keys) = records::load(found).map_err(|unusable| match unusable {
             Unusable::NewerFormat => StartError::from(Failure::NewerRecords),
             Unusable::Damaged => StartError::from(ConfigError::Recovered(
-                "the library's records in the application's database are damaged or incomplete. Replace this node as \
-                 one whose disk is lost",
+                "the library's records in the application's database are corrupt or incomplete. Replace this node as \
+                 after a lost disk",
             )),
         })?;
         check_version::<A>(self.progress.required_version)?;

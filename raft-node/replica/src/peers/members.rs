@@ -193,7 +193,7 @@ async fn relocate(router: &Router, member: &Member, found: &NodeStatus, address:
     if Facts::of(found).address_crc.is_some_and(|own| own != address_crc(address)) {
         // The leader would write that address into the log again at once.
         return Err(ReplicaError::Refused(format!(
-            "node {id} tells the others another address than {address}: change its entry in its own `peers`, and restart it"
+            "node {id} advertises another address than {address}: change its entry in its own `peers`, and restart it"
         )));
     }
     if member.address == address {

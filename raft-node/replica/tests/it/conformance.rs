@@ -84,7 +84,7 @@ fn an_application_that_forgets_its_records_fails_the_conformance_test() {
     for (fault, complaint) in [
         (Fault::StoresNoRecords, "`records` does not return what its `commit` was given"),
         (Fault::KeepsRecordsInMemory, "is it stored?"),
-        (Fault::StoresOnlyTheFirstRecord, "damaged or incomplete"),
+        (Fault::StoresOnlyTheFirstRecord, "corrupt or incomplete"),
         (Fault::RestoresOnTop, "one that had a state"),
         (Fault::FixesItsViewTooLate, "sees a later command"),
     ] {

@@ -76,7 +76,7 @@ async fn replace_damaged_snapshot(shard: ShardId, copy: Raft) {
         copy.metrics().snapshots.damaged().await;
         let mut retry = Retry::default();
         while let Err(error) = Box::pin(copy.snapshot()).await {
-            sleep(retry.after("replace the damaged snapshot", Some(shard), &error)).await;
+            sleep(retry.after("replace the corrupt snapshot", Some(shard), &error)).await;
         }
     };
     tokio::select! {
@@ -209,7 +209,7 @@ impl<A: Replicated> Keeper<A> {
                 }
                 (CopyStep::Join { generation }, _) => self.open(&map, *generation, joining()).await?,
                 (CopyStep::Missing { generation }, _) => {
-                    let why = "this node has founded the shard, but its disk has no copy: the disk was reverted";
+                    let why = "this node has bootstrapped the shard, but its disk has no copy: the disk was reverted";
                     self.fail(*generation, FailureKind::Missing, why);
                     return Ok(step);
                 }

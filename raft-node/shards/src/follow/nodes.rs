@@ -69,8 +69,8 @@ fn warn_of_critical_zone(map: &Map, home: &Membership, warned_of: &mut Option<St
     {
         tracing::warn!(
             zone,
-            "this zone has half of the nodes or more. If it fails, the home group loses its quorum: no shard can be moved, \
-            and a node that restarts serves none. Add nodes in the other zones, or remove some in this one"
+            "this zone has half of the nodes or more: if it fails, no shard can move, and a restarted node serves \
+             none; spread the nodes over the zones"
         );
     }
     *warned_of = critical.map(str::to_owned);

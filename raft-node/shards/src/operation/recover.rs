@@ -128,9 +128,8 @@ impl<A: Replicated> Shards<A> {
         let served = self.host.newest_map().await?.shards.get(&shard).map_or(present, |entry| entry.last_served());
         if source < served.min(present) && allowed == Source::Newest {
             return Err(ReplicaError::Refused(format!(
-                "this node's copy of shard {shard} is of generation {source}, and lacks all that generation {served} has \
-                 acknowledged: start a node with a newer copy, or give those commands up with `--from-older-copy` \
-                 (`recover_from_older_copy`)"
+                "this node's copy of shard {shard} (generation {source}) lacks the commands of generation {served}: \
+                 start a node with a newer copy, or lose them with `--from-older-copy` (`recover_from_older_copy`)"
             )));
         }
         Ok(source)

@@ -142,7 +142,7 @@ impl<A: Replicated> Shards<A> {
         }
         let from = format!("{seed:?}");
         self.renew(Renewal { shard, after, generation, seed, wanted, survey: Some(survey) }).await??;
-        tracing::warn!(shard = shard.0, generation, from, "the shard goes on in a new generation");
+        tracing::warn!(shard = shard.0, generation, from, "the shard continues in a new generation");
         self.wait_until_filled(|| [shard].into_iter(), 0).await
     }
 

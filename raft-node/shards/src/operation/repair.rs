@@ -27,7 +27,7 @@ impl<A: Replicated> Shards<A> {
         if !self.host.copies.generations(shard).contains(&entry.generation) {
             return Err(MapError::NoCopy { shard, node: own }.into());
         } else if voters.contains(&own) && voters.len() < 3 {
-            return Err(ReplicaError::Refused(format!("shard {shard} has no majority without the copy at node {own}")));
+            return Err(ReplicaError::Refused(format!("shard {shard} has no quorum without the copy at node {own}")));
         }
         let group = shard.group(entry.generation);
         let held = self.follower.hold(shard).await.map_err(failed(shard))?;
@@ -99,8 +99,9 @@ impl<A: Replicated> Shards<A> {
             if news.has_changed().unwrap_or(false) {
                 end = Instant::now() + self.wait;
             } else if Instant::now() >= end {
-                let why =
-                    format!("node {node} has no vote in shard {shard} yet; the nodes go on, repeat the call to wait");
+                let why = format!(
+                    "node {node} has no vote in shard {shard} yet; the nodes continue, repeat the call to wait"
+                );
                 return Err(self.host.explain_wait(Some(shard), ReplicaError::OutcomeUnknown(why)).await);
             }
         }

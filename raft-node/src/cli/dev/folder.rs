@@ -35,12 +35,12 @@ impl Folder {
     pub(super) fn open(dir: &Path) -> Result<Folder> {
         let shown = dir.display();
         let made = durable::create_dir_all(dir, 0o700).and_then(|()| dir.canonicalize());
-        let dir = made.with_context(|| format!("cannot use {shown} as a folder"))?;
+        let dir = made.with_context(|| format!("cannot use {shown} as a directory"))?;
         ensure!(dir.to_str().is_some(), "the path of {shown} is not in UTF-8: take another --dir");
         let is_taken = |name: &String| name.starts_with("node-") || ["client.toml", "certs"].contains(&&**name);
         let mut names = fs::read_dir(&dir)?.flatten().map(|entry| entry.file_name().to_string_lossy().into_owned());
         if let Some(name) = names.find(is_taken).filter(|_| !dir.join(DESCRIPTION).exists()) {
-            bail!("{shown} holds `{name}`, which `raft-node dev` did not write: take another --dir");
+            bail!("{shown} holds `{name}`, which `raft-node dev` did not write\nchoose another --dir");
         }
         let lock = File::options().create(true).append(true).open(dir.join("lock"));
         let lock = lock.with_context(|| format!("cannot write to {shown}"))?;
@@ -55,7 +55,7 @@ impl Folder {
                 let count = earlier["nodes"].as_array().map(Vec::len);
                 let count = count
                     .filter(|count| earlier["cluster"] == CLUSTER && (1..=super::MAX_NODES.into()).contains(count));
-                Some(count.with_context(|| format!("{shown}/{DESCRIPTION} is damaged, or not from `raft-node dev`"))?)
+                Some(count.with_context(|| format!("{shown}/{DESCRIPTION} is corrupt, or not from `raft-node dev`"))?)
             }
         };
         Ok(Folder { dir, nodes, _lock: lock })

@@ -30,10 +30,10 @@ const PAUSE: Duration = Duration::from_millis(50);
 
 #[derive(Debug, Args)]
 pub(super) struct DevArgs {
-    /// Number of nodes, from 1 to 9 [default: 3, or as many as the folder has]
+    /// Number of nodes, from 1 to 9 [default: 3, or as many as the directory has]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..=i64::from(MAX_NODES)))]
     nodes: Option<u16>,
-    /// Folder for data, logs, certificates and configuration. The next start finds the data there
+    /// Directory for data, logs, certificates and configuration. The next start finds the data there
     #[arg(long, value_name = "DIR", default_value = "raft-dev")]
     dir: PathBuf,
     /// Node N listens on 127.0.0.1 at this UDP port + N; 0 takes the first free ports from 7401 on
@@ -62,7 +62,8 @@ pub(super) fn run(args: &DevArgs) -> Result<Done> {
     if let Some(earlier) = earlier.filter(|earlier| *earlier != count) {
         let dir = args.dir.display();
         bail!(
-            "{dir} holds a cluster of another size: start it with --nodes {earlier}, take another --dir, or remove the folder"
+            "{dir} holds a cluster of another size\n\
+             start it with --nodes {earlier}, choose another --dir, or delete the directory"
         );
     }
     let (addresses, _reservation) = match args.base_port {
@@ -109,7 +110,7 @@ fn supervise(folder: &Folder, program: &Path, addresses: &Addresses, etcd: bool,
             output::hint(&format!("\n{ended}\n\nTo start it again: {} serve --config {config}", as_called()));
             folder.describe(program, addresses, |id| nodes.pid(id))?;
         }
-        ensure!(!nodes.is_empty(), "all nodes have ended");
+        ensure!(!nodes.is_empty(), "all nodes have exited");
         std::thread::sleep(PAUSE);
     }
     Ok(Done::Ok)
@@ -176,7 +177,7 @@ fn addresses(count: u16, base: u16, with_tcp: bool) -> Result<Addresses> {
         let address = SocketAddr::from((Ipv4Addr::LOCALHOST, port));
         let tcp = if with_tcp { TcpListener::bind(address).map(drop) } else { Ok(()) };
         tcp.and_then(|()| UdpSocket::bind(address)).with_context(|| {
-            format!("node {id} cannot listen on {address} (is another cluster running? --base-port 0 takes free ports)")
+            format!("node {id} cannot listen on {address}\nis another cluster running? --base-port 0 takes free ports")
         })?;
         Ok((id.into(), address))
     };

@@ -68,7 +68,7 @@ impl<'a> Processes<'a> {
             running.find_map(|(id, (child, logged))| Some((*id, child.try_wait().ok()??, *logged)))?;
         self.running.remove(&id);
         let tail = tail(&self.folder.file(id, "log"), logged).unwrap_or_default();
-        Some((id, format!("node {id} has ended ({status}). The end of its log:\n{}", tail.trim_end())))
+        Some((id, format!("node {id} has exited ({status}). The end of its log:\n{}", tail.trim_end())))
     }
 }
 

@@ -74,7 +74,7 @@ pub(super) fn for_clients(given: &Given, is_used: bool, warnings: &mut Vec<Strin
         _ => bail!("a client or metrics URL asks for TLS, which needs --cert-file and --key-file, or else --auto-tls"),
     };
     if let (Some(setting), None) = (demands, &settings.ca) {
-        bail!("{setting} needs --trusted-ca-file, the authority of the clients' certificates");
+        bail!("{setting} needs --trusted-ca-file, the CA of the clients' certificates");
     }
     settings.restrictions = restrictions(given, OF_CLIENTS)?;
     settings.tls12_suites = tls12_suites(given, warnings)?;

@@ -160,10 +160,7 @@ fn variables(environment: &[(OsString, OsString)]) -> Result<Variables> {
         .filter(|(name, _)| name != ASSUME_LOST);
     for name in own.clone().filter_map(|(name, _)| name.to_str()?.strip_prefix("RAFT_NODE_")) {
         if TAKEN.iter().any(|taken| name == *taken || taken.ends_with('_') && name.starts_with(taken)) {
-            bail!(
-                "RAFT_NODE_{} cannot be set for a node that is started as etcd: etcd's flags decide that",
-                name.escape_debug()
-            );
+            bail!("RAFT_NODE_{} cannot be set in etcd mode: etcd's flags decide that", name.escape_debug());
         }
     }
     Ok(Variables::of_node(own.cloned()))

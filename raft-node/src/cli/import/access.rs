@@ -28,13 +28,13 @@ pub(super) struct AccessArgs {
     /// [default: 127.0.0.1:2379]
     #[arg(long, alias = "endpoint", value_name = "URL", env = "ETCDCTL_ENDPOINTS", value_delimiter = ',')]
     endpoints: Vec<String>,
-    /// Certificate of the authority that has signed etcd's [default: the system's authorities]
+    /// Certificate of the CA that has signed etcd's [default: the system's CAs]
     #[arg(long, value_name = "FILE", env = "ETCDCTL_CACERT", hide_env_values = true)]
     cacert: Option<PathBuf>,
     /// Client certificate for etcd
     #[arg(long, value_name = "FILE", env = "ETCDCTL_CERT", hide_env_values = true, requires = "key")]
     cert: Option<PathBuf>,
-    /// Its key
+    /// Private key of the client certificate
     #[arg(long, value_name = "FILE", env = "ETCDCTL_KEY", hide_env_values = true, requires = "cert")]
     key: Option<PathBuf>,
     /// User of etcd who may read all keys; without a password, that is read from standard input
@@ -63,7 +63,7 @@ pub(super) struct AccessArgs {
     /// How long a member may take to accept a connection, if more than 10s
     #[arg(long, value_name = "TIME", env = "ETCDCTL_DIAL_TIMEOUT", value_parser = parse_timeout)]
     dial_timeout: Option<Duration>,
-    /// How long it may take to answer, if more than 2m
+    /// How long a member may take to answer, if more than 2m
     #[arg(long, value_name = "TIME", env = "ETCDCTL_COMMAND_TIMEOUT", value_parser = parse_timeout)]
     command_timeout: Option<Duration>,
 }

@@ -38,7 +38,7 @@ pub(super) struct ImportArgs {
     /// Print JSON, errors too
     #[arg(long)]
     pub(super) json: bool,
-    /// The new regular file; its disk needs room for twice the keys
+    /// The new regular file; its disk needs free space for twice the size of the data
     #[arg(value_name = "BACKUP")]
     file: PathBuf,
 }
@@ -70,9 +70,8 @@ pub(super) fn run(args: &ImportArgs) -> Result<Done> {
         ensure!(
             !has_authentication
                 .context("cannot tell whether etcd has authentication on; --without-users does not ask")?,
-            "etcd has authentication on, but an import leaves users and roles behind, so every client could use all \
-             keys. To keep the users, give `raft-node restore` a file from `etcdctl snapshot save`. --without-users \
-             imports only the keys"
+            "etcd has authentication on, but an import drops users and roles, so any client could use all keys\n\
+             to keep them, `raft-node restore` a file from `etcdctl snapshot save`; else add --without-users"
         );
     }
     let progress = Progress::new(args.json);
@@ -98,7 +97,7 @@ pub(super) fn run(args: &ImportArgs) -> Result<Done> {
         output::text(&format!(
             "{}: {bytes} bytes, {keys} keys and {leases} leases, verified; the revision is {revision}\n\
              etcd's users and roles stay behind: authentication is off in the new cluster\n\
-             a node with an empty data directory can begin a cluster with it: `raft-node restore`",
+             to bootstrap a cluster from it, run `raft-node restore` for a node with an empty data directory",
             args.file.display()
         ))?;
     }

@@ -127,7 +127,8 @@ impl EtcdSource<'_> {
             }
         }
         bail!(
-            "etcd was written to during the import, from revision {revision} to {now}: stop its writers, or give --allow-writes"
+            "etcd was written to during the import, from revision {revision} to {now}\n\
+             stop its writers, or give --allow-writes"
         )
     }
 }

@@ -24,7 +24,7 @@ impl Operator<'_> {
     pub(super) async fn check_without_copies(&self, home: &Answers, nodes: &[NodeId]) -> Result<()> {
         let Some(survey) = Survey::take(&self.client, home).await else { return Ok(()) };
         let report =
-            survey.confirmed(&self.client).await.context("nothing was changed; run `raft-node shards remove-node`")?;
+            survey.confirmed(&self.client).await.context("nothing was changed\nrun `raft-node shards remove-node`")?;
         Ok(report.check_without_copies(nodes)?)
     }
 
@@ -63,7 +63,7 @@ impl Operator<'_> {
             }
             ensure!(
                 Instant::now() < until,
-                "it has no vote in {} shards yet, such as shard {}. The nodes go on: see `raft-node status`",
+                "it has no vote in {} shards yet, such as shard {}\nthe nodes continue: see `raft-node status`",
                 left.len(),
                 first.shard
             );

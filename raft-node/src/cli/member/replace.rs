@@ -28,7 +28,7 @@ pub(super) struct ReplaceArgs {
     /// Where the other nodes reach it, `host:port` [default: where the member was]
     #[arg(long, value_parser = parse_peer_address)]
     address: Option<String>,
-    /// Leave it a learner, also if the member had a vote
+    /// Leave it a learner, even if the member was a voter
     #[arg(long)]
     learner: bool,
     /// How long to wait while the node makes no progress with catching up: 90s, 10m
@@ -59,7 +59,7 @@ impl Operator<'_> {
         let cluster = newest_of(&answers, start)?;
         let shards = Survey::take(&self.client, &answers).await;
         if let Some(survey) = &shards {
-            survey.confirmed(&self.client).await.context("nothing was changed; run `raft-node shards replace-node`")?;
+            survey.confirmed(&self.client).await.context("nothing was changed\nrun `raft-node shards replace-node`")?;
         }
         let known = cluster.members.get(&id);
         let address = args.address.clone().or_else(|| known.map(|member| member.address.clone()));
@@ -93,7 +93,7 @@ impl Operator<'_> {
         has_shards: bool,
     ) -> Result<Option<&'m Member>> {
         let found = status_after_contact(id, there).await.with_context(|| {
-            format!("node {id} does not answer at {address}: start it first; if it has an old data directory, move that aside")
+            format!("node {id} does not answer at {address}\nstart it first, with an empty data directory")
         })?;
         let verdict = judge(&found, Known::from_status(cluster, id));
         if let Err(obstacle) = verdict
@@ -103,15 +103,15 @@ impl Operator<'_> {
         }
         let Some(old) = cluster.members.get(&id) else { return Ok(None) };
         if verdict == Ok(Verdict::Member) {
-            let vote = if old.is_learner() { "; `raft-node member promote` gives it a vote" } else { "" };
+            let vote = if old.is_learner() { " (`member promote` gives it a vote)" } else { "" };
             bail!(
-                "node {id} is a member with the data directory that it has now, so there is nothing to replace{vote}; \
-                 if its log is to go, stop the node, move its data directory aside, and start it again"
+                "node {id} is a member with its present data directory, so there is nothing to replace{vote}\n\
+                 to discard its data, stop it, move that directory aside, and start it again"
             );
         }
         ensure!(
             found.last_index == 0,
-            "node {id} has a log: if that is to go, stop the node, move its data directory aside, and start it again"
+            "node {id} has a log\nto discard its data, stop it, move its data directory aside, and start it again"
         );
         if has_shards && old.address != address {
             // The leader removes a node with copies only if it finds the successor at the member's address.
@@ -122,8 +122,9 @@ impl Operator<'_> {
         while !there.status(id).await.is_ok_and(|found| found.identity != 0) {
             if Instant::now() >= end {
                 bail!(
-                    "the former node {id} is removed, but the new one does not wait to be added: move its data \
-                     directory aside, start it with --join, then `raft-node member add {id} {address}`"
+                    "the former node {id} is removed, but the new one does not wait to be added\n\
+                     move its data directory aside, restart it without `join = false`, and run \
+                     `raft-node member add {id} {address}`"
                 );
             }
             tokio::time::sleep(PAUSE).await;

@@ -44,17 +44,17 @@ fn who_is_added_must_be_the_one_that_is_meant() {
     for role in ["learner", "voter"] {
         let other = obstacle(Some(member(role, 7)), Some(node(9, 0)));
         assert!(other.contains("another data directory"), "{other}");
-        assert!(other.ends_with("remove that first: `raft-node member remove 4`"), "{other}");
+        assert!(other.ends_with("run `raft-node member replace 4`"), "{other}");
     }
     let voter = obstacle(Some(member("voter", 0)), Some(node(0, 0)));
-    assert!(voter.contains("is a member already: voter") && voter.contains("`raft-node member remove 4`"), "{voter}");
+    assert!(voter.contains("is a member already: voter") && voter.contains("`raft-node member replace 4`"), "{voter}");
     let led = |id| NodeStatus { leader: Some(NodeId(id)), ..node(0, 3) };
     assert_eq!(obstacle(Some(member("voter", 0)), Some(led(1))), "", "it is as it should be");
     assert_ne!(obstacle(Some(member("voter", 0)), Some(led(4))), "", "it leads a cluster of its own");
     let founder = NodeStatus { members: [(NodeId(4), member("voter", 0))].into(), ..node(0, 0) };
-    assert!(obstacle(None, Some(founder.clone())).contains("--join"));
+    assert!(obstacle(None, Some(founder.clone())).contains("without `join = false`"));
     let leads = NodeStatus { term: 3, leader: Some(NodeId(4)), ..founder };
-    assert!(obstacle(None, Some(leads)).contains("--join"), "it has elected itself meanwhile");
+    assert!(obstacle(None, Some(leads)).contains("without `join = false`"), "it has elected itself meanwhile");
     let removed = NodeStatus { members: [(NodeId(1), member("voter", 0))].into(), ..node(0, 3) };
     assert_eq!(obstacle(None, Some(removed)), "", "it has learned that it was removed, and has nothing but our log");
 }

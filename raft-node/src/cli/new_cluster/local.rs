@@ -20,7 +20,7 @@ pub(super) fn check(config: &NodeConfig) -> Result<()> {
     refuse_etcd_data(config)?;
     ensure!(
         !config.initial_members.is_empty(),
-        "`[peers]` must name every node with which the cluster begins, node {} included",
+        "`[peers]` must name every initial member, node {} included",
         config.id
     );
     if Stored::read(&config.data_dir).log != LogState::Missing && !stopped::is_running(&config.data_dir) {
@@ -52,7 +52,8 @@ pub(super) fn request(dir: &Path, json: bool) -> Result<Done> {
 
 fn has_cluster(dir: &Path) -> ClusterExists {
     ClusterExists(format!(
-        "{} belongs to a cluster already, so nothing was changed. To begin anew, move that directory aside",
+        "{} belongs to a cluster already, so nothing was changed\n\
+         to bootstrap a new cluster, move that directory aside",
         dir.display()
     ))
 }

@@ -108,8 +108,8 @@ fn explain(refusal: Refusal, found: &BTreeMap<NodeId, NodeState>, waited: Durati
     };
     match refusal {
         Refusal::HasCluster(id) => ClusterExists(format!(
-            "node {id} belongs to a cluster already, so nothing was changed. A node that has lost its data gets them back \
-             with `raft-node member replace`; if a majority has lost them, see `raft-node recover`"
+            "node {id} belongs to a cluster already, so nothing was changed\n\
+             for a node that has lost its data, use `raft-node member replace`; after quorum loss, `raft-node recover`"
         ))
         .into(),
         Refusal::Silent(silent) => {
@@ -124,16 +124,17 @@ fn explain(refusal: Refusal, found: &BTreeMap<NodeId, NodeState>, waited: Durati
             ))
         }
         Refusal::NoInitialMember => anyhow!(
-            "no node is an initial member, so nothing was changed: `[peers]` must name each initial member, the node itself \
-             included, and these must run without --join"
+            "no node is an initial member, so nothing was changed\n\
+             list all initial members in the `[peers]` of each, itself included, and start them without --join"
         ),
         Refusal::ListsDiffer(one, other) => anyhow!(
-            "the nodes differ in their initial members, so nothing was changed: node {one} has {}, and node {other} has {}. \
-             Give them the same `[peers]`, and start them without --join",
+            "the nodes differ in their initial members, so nothing was changed: node {one} has {}, and node {other} \
+             has {}\n\
+             give them the same `[peers]`, and start them without --join",
             initial_members(one),
             initial_members(other)
         ),
-        Refusal::NoQuorum => anyhow!("--without leaves no majority of the initial members, so nothing was changed"),
+        Refusal::NoQuorum => anyhow!("--without leaves no quorum of the initial members, so nothing was changed"),
     }
 }
 

@@ -98,7 +98,7 @@ pub(super) enum Change {
     },
     /// Move copies until the nodes have as equal numbers as their zones allow
     Balance,
-    /// Add a node that was started with an empty directory and `join(true)`; `balance` then gives it copies
+    /// Add a node that was started with an empty data directory; `balance` then gives it copies
     AddNode {
         /// Id of the node
         #[arg(value_parser = parse_node)]
@@ -107,7 +107,7 @@ pub(super) enum Change {
         #[arg(value_parser = parse_peer_address)]
         address: String,
     },
-    /// Replace a node, which may be lost, by one that was started with an empty directory and `join(true)`
+    /// Replace a node, which may be lost, by one that was started with an empty data directory
     ReplaceNode {
         /// Id of the node that leaves
         #[arg(value_parser = parse_node)]
@@ -155,7 +155,7 @@ pub(super) enum Destructive {
         #[command(flatten)]
         target: Target,
     },
-    /// Let a shard whose quorum is lost for good go on from one copy; what only the other copies had is lost
+    /// Recover a shard from one copy after permanent quorum loss; what only the other copies had is lost
     Recover {
         #[command(flatten)]
         renewed: Renewed,
@@ -166,7 +166,7 @@ pub(super) enum Destructive {
         #[arg(long, requires = "node")]
         from_older_copy: bool,
     },
-    /// Let a shard that has no quorum begin again under its id, without its data
+    /// Restart a shard that has no quorum under its id, without its data
     BeginEmpty {
         #[command(flatten)]
         renewed: Renewed,

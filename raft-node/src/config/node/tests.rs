@@ -211,7 +211,7 @@ fn a_node_that_joins_need_not_say_where_it_is_reached() {
     let nobody = [&GOOD[..start], "MORE", &GOOD[end..]].concat();
     assert!(parse(&nobody.replace("MORE", "join = true\n")).unwrap().peers.is_empty(), "nor who the others are");
     let error = parse(&nobody.replace("MORE", "join = false\n")).unwrap_err();
-    assert!(error.contains("`peers` must name every node"), "{error}");
+    assert!(error.contains("`peers` must name every initial member"), "{error}");
 }
 
 /// The address of a node is given once, and must not be one like 0.0.0.0: a node that listens there is not reached

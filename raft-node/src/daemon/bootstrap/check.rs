@@ -46,8 +46,9 @@ impl Report {
         let Some(quota) = quota.filter(|quota| self.data_bytes >= quota / 4 * 3) else { return };
         let when = if self.data_bytes >= quota { "at once" } else { "soon" };
         self.warnings.push(format!(
-            "the keys and values have {}, and the quota is {}: unless they compress well, puts would be refused {when} \
-             after the move. Raise --quota-backend-bytes",
+            "the keys and values have {}, and the quota is {}: unless they compress well, puts would be refused \
+             {when} after the migration\n\
+             raise --quota-backend-bytes",
             size(self.data_bytes),
             size(quota)
         ));
@@ -130,14 +131,15 @@ impl Report {
             }
             self.notes.push(format!("{} has no data, so a start would join a running cluster.", dir.display()));
         } else {
-            self.warnings.push(format!("{} has no data, so a start there would begin an empty cluster", dir.display()));
+            self.warnings
+                .push(format!("{} has no data, so a start there would bootstrap an empty cluster", dir.display()));
         }
         !others.is_empty()
     }
 
     /// Returns whether the member would have peers.
     fn check_conversion(&mut self, folder: &Path, drop_in: &DropIn, wal: Option<&Path>, has_snapshot: bool) -> bool {
-        let unusable = || format!("etcd's data in {} cannot be converted", folder.display());
+        let unusable = || format!("{} cannot be converted", folder.display());
         let inspected = Directory::inspect(folder, wal.unwrap_or(&folder.join(WAL)));
         let Some(Inspection { directory, is_running, v2_keys }) = self.take(inspected.with_context(unusable)) else {
             return drop_in.initial_peers.as_ref().is_ok_and(|others| !others.is_empty());
@@ -182,7 +184,7 @@ fn read(directory: Directory, is_running: bool) -> Result<Database> {
     let read = directory.read();
     ensure!(
         !(is_running && matches!(read, Err(Error::Damaged(_) | Error::Cut))),
-        "its database has changed while it was read, or is damaged: give --check a file from `etcdctl snapshot save`"
+        "its database has changed while it was read, or is corrupt\ngive --check a file from `etcdctl snapshot save`"
     );
     Ok(read?.0)
 }

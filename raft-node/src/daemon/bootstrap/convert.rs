@@ -27,12 +27,9 @@ use super::placeholder;
 use crate::daemon::layout::{IDENTITY, KEPT_FOR_ETCD};
 use crate::daemon::{schemes, stopped};
 
-const THROUGH_A_SNAPSHOT: &str = "run `etcdctl snapshot save FILE` against etcd, and stop all members. On each, move the \
-    data directory aside, make a new one with `etcdutl snapshot restore FILE` and the member's --name, --data-dir, \
-    --initial-cluster and --initial-advertise-peer-urls, and start this program on that";
-
 pub(super) const FLAG_HAS_NO_EFFECT: &str = "--force-new-cluster has no effect on a directory that was restored for \
-    several members: the member waits for the others. To begin alone, restore with an --initial-cluster of one";
+    several members: this member waits for \
+     the others; to start alone, restore with an --initial-cluster of one";
 
 /// Shows how far a conversion has come.
 pub(crate) trait ShowProgress: Send + 'static {
@@ -106,11 +103,10 @@ fn finish(folder: &Path) -> Result<()> {
 
 /// The refusal of a directory that has the path `own` of a node beside etcd's data in `folder`.
 pub(super) fn both(folder: &Path, own: &Path) -> anyhow::Error {
-    let (folder, place) = (folder.display(), own.parent().unwrap_or(own).display());
+    let folder = folder.display();
     anyhow!(
-        "there are both etcd's files in {folder}, and {} from an earlier start of raft-node; nothing was changed. To go on \
-         with etcd's data, move all of raft-node's files out of {place}, and keep only `{SNAP}` and `{WAL}` in {folder}. To go \
-         on with raft-node's, move `{SNAP}` and `{WAL}` away, and delete {folder} if that leaves it empty",
+        "there are both etcd's files in {folder} and raft-node's {}; nothing was changed\n\
+         move away either `{SNAP}` and `{WAL}` (and `member`, if empty then), or all of raft-node's files",
         own.display()
     )
 }
@@ -119,7 +115,7 @@ pub(super) fn both(folder: &Path, own: &Path) -> anyhow::Error {
 /// node has from then on.
 pub(super) fn convert(mut config: NodeConfig, drop_in: &DropIn, progress: &impl ShowProgress) -> Result<Identity> {
     let dir = config.data_dir.clone();
-    let unusable = || format!("etcd's data in {} cannot be converted, and nothing was changed", dir.display());
+    let unusable = || format!("{} cannot be converted, and nothing was changed", dir.display());
     check_renames(&dir).with_context(unusable)?;
     let v2_keys = if drop_in.leaves_out_v2_keys { V2Keys::LeaveOut } else { V2Keys::Refuse };
     let found = Directory::open(&dir, v2_keys).with_context(unusable)?;
@@ -163,9 +159,13 @@ pub(super) fn convert(mut config: NodeConfig, drop_in: &DropIn, progress: &impl 
 /// Fails if etcd's folders could not be moved into `member.etcd`.
 pub(super) fn check_renames(folder: &Path) -> Result<()> {
     for name in [SNAP, WAL] {
-        ensure!(!is_mount_point(&folder.join(name)), "`{name}` is a mount point: copy its files into a plain folder");
+        ensure!(
+            !is_mount_point(&folder.join(name)),
+            "`{name}` is a mount point\n\
+             copy its files into a plain directory"
+        );
         let is_taken = exists(&folder.join(KEPT_FOR_ETCD), name);
-        ensure!(!is_taken, "`{KEPT_FOR_ETCD}` has the files of an earlier conversion: move it away");
+        ensure!(!is_taken, "`{KEPT_FOR_ETCD}` has the files of an earlier conversion\nmove it away");
     }
     Ok(())
 }
@@ -197,7 +197,8 @@ pub(super) fn founders(found: &Directory, drop_in: &DropIn) -> Result<Founders> 
     }
     if found.own_urls.is_empty() || !found.is_fresh {
         bail!(
-            "they are those of one of several members, and members cannot be replaced one by one: {THROUGH_A_SNAPSHOT}"
+            "it belongs to one of several members, which cannot migrate one by one\n\
+             use `etcdutl snapshot restore`: see docs/etcd/migrate.md"
         );
     }
     drop_in.peer_trust.check().map_err(anyhow::Error::msg)?;

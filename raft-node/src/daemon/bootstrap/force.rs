@@ -44,7 +44,7 @@ fn recover(config: &NodeConfig) -> Result<()> {
     stopped::roll_back_copy(config)?;
     let node = stopped::node(config)?;
     if node.status().last_log.index == LogIndex::ZERO {
-        bail!("--force-new-cluster: this member remembers nothing, so there is nothing to begin with");
+        bail!("--force-new-cluster: this member has no data, so there is nothing to recover");
     }
     let shortfall = node.shortfall();
     let assumes_lost = config.drop_in.as_ref().is_some_and(|drop_in| drop_in.assumes_lost);

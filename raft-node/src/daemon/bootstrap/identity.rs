@@ -60,9 +60,9 @@ impl Identity {
         };
         let wrong = || {
             anyhow!(
-                "{} is damaged, or from a newer version. If other members run, replace this one: move its data \
-                 directory aside, `etcdctl member remove`, `etcdctl member add`, and a start with the flags that this \
-                 prints. Otherwise restore a snapshot",
+                "{} is corrupt, or from a newer version\n\
+                 if other members run, replace this one as after a lost disk (docs/etcd/etcd-mode.md); otherwise \
+                 restore a snapshot",
                 path.display()
             )
         };

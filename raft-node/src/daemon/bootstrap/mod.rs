@@ -94,7 +94,7 @@ pub(crate) async fn prepare(
     }
     if lacks_database {
         tracing::warn!(
-            "`{FOLDER}/{DATABASE}` is gone, but the data are not in it: to begin without them, move all of {} aside",
+            "`{FOLDER}/{DATABASE}` is gone, but the data are not in it; to start empty, move all of {} aside",
             config.data_dir.display()
         );
     }

@@ -14,21 +14,21 @@ pub(super) fn of(why: &Unusable, dir: &Path) -> anyhow::Error {
         Unusable::OfBoth(own) => convert::both(&folder, own),
         Unusable::BrokenLink => anyhow!("{} is a link to nothing: is its disk mounted?", folder.display()),
         Unusable::EtcdsFolder => {
-            anyhow!("{} is etcd's folder `{FOLDER}`: --data-dir is the one above it", dir.display())
+            anyhow!("{} is etcd's directory `{FOLDER}`\n--data-dir is the one above it", dir.display())
         }
         Unusable::WithoutIdentity => anyhow!(
             "{} has data, but lacks the file `identity`: is it a directory of `raft-node serve`?",
             files_in(dir).display()
         ),
         Unusable::OnlyFormerFiles(kept) => anyhow!(
-            "{} has etcd's former files, and there are no other data. To begin with those, put that folder in place of {}. \
-             To begin empty, move it out of the data directory",
+            "{} has etcd's former files, and there are no other data\n\
+             to use them, put that directory in place of {}; to start empty, move it out of the data directory",
             kept.display(),
             folder.display()
         ),
         Unusable::OnlyPlaceholder => anyhow!(
-            "{} is a placeholder without data, and the member's other files are missing. Restore a snapshot from `etcdctl \
-             snapshot save`, or delete that folder to begin empty",
+            "{} is a placeholder without data, and the member's other files are missing\n\
+             restore a snapshot from `etcdctl snapshot save`, or delete that directory to start empty",
             folder.join(SNAP).display()
         ),
     }

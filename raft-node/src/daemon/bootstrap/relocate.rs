@@ -30,7 +30,7 @@ pub(super) fn into_folder(dir: &Path) -> Result<bool> {
     ensure!(!stopped::is_running(dir), "{} is in use by another process", dir.display());
     // The node can run as before, also on a disk that is too full for a new folder.
     if let Err(error) = make_folder(dir) {
-        tracing::warn!(error = format!("{error:#}"), "the data do not move into the folder `{FOLDER}`");
+        tracing::warn!(error = format!("{error:#}"), "the data do not move into the directory `{FOLDER}`");
         return Ok(false);
     }
     let new = dir.join(NEW_FOLDER);
@@ -43,7 +43,7 @@ pub(super) fn into_folder(dir: &Path) -> Result<bool> {
         sync(&new)?;
         fs::rename(&new, dir.join(FOLDER))
     };
-    rename().with_context(|| format!("cannot make the folder {}", dir.join(FOLDER).display()))?;
+    rename().with_context(|| format!("cannot make the directory {}", dir.join(FOLDER).display()))?;
     finish(dir).map(|()| true)
 }
 

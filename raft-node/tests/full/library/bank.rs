@@ -104,7 +104,7 @@ async fn a_full_database_stops_the_node_and_loses_nothing() {
     };
     assert!(error.may_have_effect(), "{error}");
     let failure = node.stopped().await.unwrap_err().to_string();
-    assert!(failure.contains("is full") && failure.contains("start the node again"), "{failure}");
+    assert!(failure.contains("is full") && failure.contains("restart the node"), "{failure}");
     assert_eq!(node.read_stale(|_| ()), Err(ReplicaError::Stopped));
 
     let node = site.place(builder(), 1, &[1]).start().await.unwrap();

@@ -69,7 +69,7 @@ fn an_authority_that_windows_has_saved_signs_and_no_complaint_shows_its_key() {
         let said = cert(dir.path(), &format!("client --ca {ca} --name admin --out pki")).assert_says(1, cause).text();
         assert!(!said.contains(key.lines().nth(2).expect("a key")) && !file("client-admin.key").exists(), "{said}");
     };
-    refused("pki/ca.pem", "--ca takes the folder");
+    refused("pki/ca.pem", "--ca takes the directory");
     fs::write(file("ca.cluster"), &key).expect("writable");
     refused("pki", "ca.cluster must hold only the cluster's name");
     fs::copy(file("node-1.key"), file("ca.key")).expect("writable");

@@ -138,5 +138,5 @@ async fn dev_refuses_bad_input_and_ends_on_sigterm() {
     assert!(dev.nodes_are_gone());
     assert!(fs::read_to_string(shell.path("demo/node-1.log")).unwrap().trim_end().ends_with("stopped"));
     fs::write(shell.path("demo/cluster.json"), "{").unwrap();
-    shell.run("dev --dir demo").assert_says(1, "cluster.json is damaged");
+    shell.run("dev --dir demo").assert_says(1, "cluster.json is corrupt");
 }

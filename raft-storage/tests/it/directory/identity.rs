@@ -137,7 +137,7 @@ fn the_founders_of_a_group_cannot_be_exchanged() {
     assert!(
         error
             .to_string()
-            .contains("began with the voters 1, 2, 3, not with 1: name the former ones again, and add nodes")
+            .contains("was bootstrapped with the voters 1, 2, 3, not with 1: configure those again and add nodes")
     );
     // Another group of the node has founders of its own, and a refusal leaves everything as it was.
     again.pin_founders(GroupId(2), &three[..1]).unwrap();

@@ -98,7 +98,7 @@ fn a_lost_hard_state_is_refused() {
     let error = open(dir.path()).unwrap_err();
     assert_eq!(
         error.to_string(),
-        "group 1: the hard state is damaged: it has term 0, but the log has entries of term 1"
+        "group 1: the hard state is corrupt: it has term 0, but the log has entries of term 1"
     );
 }
 
@@ -224,7 +224,7 @@ fn a_hard_state_that_is_older_than_the_start_is_refused() {
     drop(storage);
     delete(&raw(dir.path()), "meta", &[&1u64.to_be_bytes()[..], &[1]].concat());
     let error = open(dir.path()).unwrap_err();
-    assert_eq!(error.to_string(), "group 1: the hard state is damaged: it has term 0, but the log begins in term 3");
+    assert_eq!(error.to_string(), "group 1: the hard state is corrupt: it has term 0, but the log begins in term 3");
 }
 
 #[test]
@@ -245,7 +245,7 @@ fn an_entry_that_should_hold_a_membership_and_does_not_is_refused() {
     let error = open(dir.path()).unwrap_err();
     assert_eq!(
         error.to_string(),
-        "group 1: the record at index 6 is damaged: entry 6 holds no membership: format 110 of a membership is not known; a newer version may have written it"
+        "group 1: the record at index 6 is corrupt: entry 6 holds no membership: format 110 of a membership is not known; a newer version may have written it"
     );
     // And the store does not write it.
     let mut storage = open(other.path()).unwrap();

@@ -98,10 +98,14 @@ impl Told {
             match standing {
                 Standing::Right => tracing::info!("no majority of the voters contradicts this node's clock any more"),
                 Standing::Ahead(by) => {
-                    tracing::warn!("this node's clock is {by:.1?} ahead of the majority of the voters: set it right");
+                    tracing::warn!(
+                        "this node's clock is {by:.1?} ahead of the majority of the voters; correct the clock"
+                    );
                 }
                 Standing::Behind(by) => {
-                    tracing::warn!("this node's clock is {by:.1?} behind the majority of the voters: set it right");
+                    tracing::warn!(
+                        "this node's clock is {by:.1?} behind the majority of the voters; correct the clock"
+                    );
                 }
             }
         }

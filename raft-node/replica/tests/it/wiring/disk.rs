@@ -32,7 +32,7 @@ async fn a_database_or_a_log_that_is_lost_is_named() {
     fs::remove_dir_all(dir.join("snapshots")).unwrap();
     fs::rename(dir.join("state"), &aside).unwrap();
     let error = start().await.unwrap_err();
-    assert!(error.is_damage() && error.to_string().contains("its own files are lost"), "{error}");
+    assert!(error.is_damage() && error.to_string().contains("its files are lost"), "{error}");
 
     // The database is back, and all the rest is gone.
     fs::remove_dir_all(&dir).and_then(|()| fs::create_dir(&dir)).unwrap();

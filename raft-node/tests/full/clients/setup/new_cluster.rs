@@ -68,7 +68,7 @@ fn new_cluster_finds_all_initial_members_and_goes_on_without_one_only_if_told_to
     shell.run("init client shop --ca out/ca --like out/client/client.toml --out shop").assert_code(0);
     shell.run("new-cluster --config shop/client.toml --without 3").assert_says(1, "administer");
     shell.run(&knowing_one).assert_says(4, "node 3");
-    shell.run(&format!("{knowing_one} --without 2,3")).assert_says(1, "no majority");
+    shell.run(&format!("{knowing_one} --without 2,3")).assert_says(1, "no quorum");
     assert!(!shell.path("out/node-1/data/NEW_CLUSTER").exists());
     shell.run(&format!("{knowing_one} --without 3 --json")).assert_says(0, r#""voters":[1,2,3]"#);
 

@@ -223,7 +223,7 @@ async fn certificates_are_taken_as_by_etcdctl_or_refused_in_words() {
         (all, format!("{address} --cert /dev/stdin --key /dev/stdin"), "verified;"),
         ("SSL_CERT_FILE=ca.pem", format!("https://{address} {own}"), "verified;"),
         ("", format!("{address}"), "write https://"),
-        ("", format!("{address} {own}"), "give that authority's certificate with --cacert"),
+        ("", format!("{address} {own}"), "give the CA's certificate with --cacert"),
         ("ETCDCTL_INSECURE_SKIP_TLS_VERIFY=true", format!("{address} {own}"), "in spite of --insecure-skip"),
         ("", format!("{address} --cacert ca.pem"), "give --cert and --key"),
         (all, format!("{address} --cert own.pem --key own.key"), "it refuses this client"),

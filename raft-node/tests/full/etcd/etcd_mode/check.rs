@@ -92,7 +92,7 @@ async fn a_check_compares_the_data_with_the_quota() {
     cluster.terminate(member.node);
     let check = |quota: u64| format!("etcd --check {}", member.flags(&format!("--quota-backend-bytes {quota}")));
     cluster.run(&check(1 << 20)).assert_says(0, "puts would be refused at once");
-    assert!(!cluster.run(&check(8 << 20)).assert_says(0, "with 11 keys").text().contains("after the move"));
+    assert!(!cluster.run(&check(8 << 20)).assert_says(0, "with 11 keys").text().contains("after the migration"));
 }
 
 #[tokio::test]
@@ -106,7 +106,7 @@ async fn a_check_warns_of_the_dates_of_the_peers_certificate() {
          --peer-client-cert-auth",
     );
     let said = cluster.run(&format!("etcd --check {}", flags.replace(&member.url(), &url))).text();
-    assert!(said.matches("expires soon").count() == 2 && said.contains("the authority of"), "{said}");
+    assert!(said.matches("expires soon").count() == 2 && said.contains("the CA of"), "{said}");
 }
 
 #[tokio::test]

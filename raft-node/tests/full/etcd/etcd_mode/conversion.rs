@@ -170,9 +170,11 @@ async fn random_keys_leases_and_users_are_equal_after_restore_and_backup() {
     let sound = fs::read(cluster.path("old.db")).unwrap();
     let mut flipped = sound.clone();
     flipped[sound.len() / 2] ^= 1;
-    for (bytes, why) in
-        [(&flipped[..], "SHA-256"), (&sound[..sound.len() - 32], "lacks the hash"), (&sound[..9000], "cut off")]
-    {
+    for (bytes, why) in [
+        (&flipped[..], "SHA-256"),
+        (&sound[..sound.len() - 32], "lacks a snapshot's hash"),
+        (&sound[..9000], "truncated"),
+    ] {
         fs::write(cluster.path("bad.db"), bytes).unwrap();
         cluster.run("restore --config node-1.toml bad.db").assert_says(1, why);
         let mut names = fs::read_dir(cluster.path("node-1.data")).unwrap();
@@ -233,7 +235,8 @@ async fn a_directory_that_may_lack_writes_is_refused_and_stays_as_it_is() {
     let sound = fs::read(&database).unwrap();
     let mut wrong_meta = sound.clone();
     wrong_meta[50] ^= 1;
-    for (bytes, why) in [(&older[..], "stop that with SIGTERM"), (&sound[..9000], "cut off"), (&wrong_meta, "damaged")]
+    for (bytes, why) in
+        [(&older[..], "stop etcd with SIGTERM"), (&sound[..9000], "truncated"), (&wrong_meta, "corrupt")]
     {
         fs::write(&database, bytes).unwrap();
         refuses(&cluster, why).await;
@@ -275,7 +278,7 @@ async fn keys_of_v2_in_the_log_or_in_a_snapshot_are_left_out_only_on_request() {
         }
         cluster.terminate(member.node);
         let before = tree(&member.dir(&cluster));
-        member.refuses(&cluster, "", "keys of the API v2, such as `/net/b`").await;
+        member.refuses(&cluster, "", "keys of the unsupported API v2, such as `/net/b`").await;
         assert_eq!(tree(&member.dir(&cluster)), before);
         cluster.start_member(member, "--v2-deprecation=write-only-skip-check").await;
         assert!(member.has("kept").await);

@@ -183,14 +183,14 @@ async fn a_founder_with_a_wrong_secret_or_none_makes_no_majority() {
         command.env("RAFT_NODE_PEER_SECRET", secret);
         command
     };
-    for (secret, why) in [("", "give all of them the same RAFT_NODE_PEER_SECRET"), ("too-short", "at least 32")] {
+    for (secret, why) in [("", "give all members the same RAFT_NODE_PEER_SECRET"), ("too-short", "at least 32")] {
         let mut refused = with_secret(&cluster, secret).start();
         assert!(
             refused.exit_code().await == 1 && refused.output().contains(why) && !refused.output().contains("too-short")
         );
     }
     let start = with_secret(&cluster, &"x".repeat(32));
-    assert_refused(&mut cluster, judge, suspect, start, "another authority").await;
+    assert_refused(&mut cluster, judge, suspect, start, "another CA").await;
     cluster.start_member(suspect, &founders).await;
     assert!(!cluster.log(judge.node).contains(SECRET));
 }
@@ -250,7 +250,7 @@ async fn members_change_to_certificates_one_at_a_time_and_then_their_secret_coun
     cluster.kill_all();
     cluster.spawn_member(one, &format!("{founders} {}", switched(one)));
     cluster.spawn_member(two, &founders);
-    cluster.prints(one.node, "another authority").await;
+    cluster.prints(one.node, "another CA").await;
     rejects_more_than(one, 2).await;
     let received = format!("etcd_network_peer_received_bytes_total{{From=\"{}\"}}", hex_id(two));
     assert_eq!(one.metric(&received).await, Some(0));

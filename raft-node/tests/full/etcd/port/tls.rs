@@ -150,7 +150,7 @@ async fn a_revoked_client_loses_its_connection_and_both_ports() {
     for list in ["out/ca/crl.pem", "out/node-1/crl.pem"] {
         fs::write(cluster.path(list), "").unwrap();
     }
-    cluster.run(check).assert_says(1, "revocation list");
+    cluster.run(check).assert_says(1, "CRL (");
     cluster.run("cert revoke --ca out/ca --serial 02 --force").assert_says(1, "nothing was revoked");
 }
 
@@ -237,7 +237,7 @@ async fn the_files_are_read_again_and_bad_ones_are_not_used() {
     let secured = Secured::start("").await;
     let (cluster, before) = (&secured.cluster, secured.admin().ready().await);
     fs::write(cluster.path("out/node-1/etcd.pem"), "no certificate").unwrap();
-    secured.prints("those before stay in use").await;
+    secured.prints("the previous ones stay in use").await;
     secured.admin().put("a", "1").await.unwrap();
 
     cluster.run("cert ca --cluster prod --out new").assert_code(0);
@@ -349,7 +349,7 @@ async fn a_reload_warns_of_a_missing_host_and_an_expired_authority_as_the_check_
     let own = secured.cluster.path("out/node-1/etcd.pem");
     fs::write(own, ["by-expired.pem", "ca-expired.pem"].map(|name| fs::read(sample(name)).unwrap()).concat()).unwrap();
     secured.copy("node.key", "out/node-1/etcd.key");
-    for warning in ["the authority of the certificate of `[etcd]` has expired", "lacks 127.0.0.1 as a subject"] {
+    for warning in ["the CA of the certificate of `[etcd]` has expired", "lacks 127.0.0.1 as a subject"] {
         secured.prints(warning).await;
         secured.cluster.run("serve --config out/node-1/node.toml --check").assert_says(0, warning);
     }
@@ -367,13 +367,11 @@ fn an_authority_outlives_short_certificates_and_cert_says_if_it_does_not() {
     );
     shell.run("cert ca --cluster prod --days 90 --out ca").assert_code(0);
     for kind in ["node --id 1", "client --name app", "etcd --host db"] {
-        shell
-            .run(&format!("cert {kind} --ca ca --days 1y --out new"))
-            .assert_says(0, "the authority expires in 89 days");
+        shell.run(&format!("cert {kind} --ca ca --days 1y --out new")).assert_says(0, "the CA expires in 89 days");
     }
     fs::copy(sample("ca-expired.pem"), shell.path("ca/ca.pem")).unwrap();
     fs::copy(sample("ca.key"), shell.path("ca/ca.key")).unwrap();
-    shell.run("cert etcd --ca ca --host db --out late").assert_says(1, "the authority has expired");
+    shell.run("cert etcd --ca ca --host db --out late").assert_says(1, "the CA has expired");
 }
 
 #[tokio::test]

@@ -89,7 +89,7 @@ async fn a_node_with_an_emptied_disk_is_refused_until_it_is_added_anew() {
     eventually("it logs what to do", async || cluster.log(lost).contains("raft-node member remove")).await;
     cluster
         .run(&format!("member add {lost} {}", cluster.address(lost)))
-        .assert_says(1, &format!("remove it first: {remedy}"));
+        .assert_says(1, &format!("run `raft-node member replace {lost}`"));
     client.put(b"k", b"2").await.expect("the others go on");
     let status = cluster.client().status(lost).await.expect("it answers");
     assert_eq!((status.applied_index, status.role == "leader"), (0, false), "nobody talks to it: {status:?}");

@@ -80,8 +80,8 @@ async fn a_restore_changes_nothing_unless_every_file_is_usable() {
             fs::write(&changed, "another file").unwrap();
         }
     });
-    assert_refused(changing.restore(&backup).await, "is damaged");
-    assert_refused(admin.restore(&backup).await, &format!("{} is damaged", file.display()));
+    assert_refused(changing.restore(&backup).await, "is corrupt");
+    assert_refused(admin.restore(&backup).await, &format!("{} is corrupt", file.display()));
     assert!(only.host.newest_map().await.unwrap().restore.is_none() && uploads(&only).is_empty());
 
     fs::write(&file, whole).unwrap();

@@ -37,7 +37,7 @@ async fn a_cluster_grows_under_load_drains_a_node_and_is_restored_on_fewer() {
     assert_refused(first.restore(&backup).await, "needs 3 nodes");
     let [own, whole] = [backup.join("shard-7"), dir.path().join("whole")];
     fs::rename(&own, &whole).and_then(|()| fs::copy(backup.join("shard-1"), &own)).unwrap();
-    assert_refused(first.restore_with_copies(&backup, 1).await, "shard-7 is damaged, or does not belong");
+    assert_refused(first.restore_with_copies(&backup, 1).await, "shard-7 is corrupt, or does not belong");
     assert!(first.placement().await.unwrap().shards.is_empty());
     fs::rename(&whole, &own).unwrap();
 

@@ -136,7 +136,7 @@ async fn a_recovery_goes_back_behind_a_generation_that_has_served_only_if_asked(
     let generation = renew().await;
     let members = Reported { term: Term(1), index: LogIndex(1), voters: [lost.id].into(), learners: [].into() };
     holder.host.submit(Command::Report { shard: SHARD, generation, members }).await.unwrap();
-    assert_refused(holder.recover(SHARD, 1).await, &format!("lacks all that generation {generation} has acknowledged"));
+    assert_refused(holder.recover(SHARD, 1).await, &format!("lacks the commands of generation {generation}"));
     holder.recover_from_older_copy(SHARD, 1).await.unwrap();
     assert_eq!(holder.shard(SHARD).submit(1).await, Ok(7));
 }

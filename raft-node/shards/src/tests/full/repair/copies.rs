@@ -14,7 +14,7 @@ async fn a_copy_with_a_damaged_database_is_reported_and_rebuilt() {
     assert_eq!(first.shard(SHARD).submit(5).await, Ok(5));
     let (pair, _) = create(&first, ShardId(1), 2).await;
     settled(&cluster).await;
-    assert_refused(node(&cluster, pair[0]).repair_copy(ShardId(1)).await, "no majority without");
+    assert_refused(node(&cluster, pair[0]).repair_copy(ShardId(1)).await, "no quorum without");
 
     let file = state_file(&first);
     eventually("the state is written", async || file.exists()).await;
