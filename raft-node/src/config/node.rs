@@ -615,8 +615,7 @@ impl NodeConfig {
             }
             true => {
                 let problem = "must name every initial member; for a node that is added later, remove `join = false` \
-                    from \
-                     `[node]`";
+                    from `[node]`";
                 return Err(source.invalid("peers", problem));
             }
             false => source.addresses("peers", peers)?,

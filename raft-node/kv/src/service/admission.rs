@@ -23,8 +23,7 @@ use crate::{auth, commands};
 
 /// What clients and probes are told of the alarm.
 pub const ALARM: &str = "the alarm NOSPACE is raised: if space is short, run `raft-node history compact`; if it was \
-    raised by hand, run \
-     `etcdctl alarm disarm`";
+    raised by hand, run `etcdctl alarm disarm`";
 
 /// How a request is carried out that has passed all checks.
 enum Way {

@@ -3,9 +3,8 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-const PROBLEM: &str = "the application has a deadline, but does not set `USES_TIME`, so nothing expires; add `const \
-    USES_TIME: bool = \
-     true;` to it, and upgrade all nodes";
+const PROBLEM: &str = "the application has a deadline, but does not set `USES_TIME`, so nothing expires; add \
+    `const USES_TIME: bool = true;` to it, and upgrade all nodes";
 
 /// Clones share it, and so do all replicas of a node. Once set, it stays set: only another program fixes the cause.
 #[derive(Clone, Default)]

@@ -28,8 +28,7 @@ use crate::daemon::layout::{IDENTITY, KEPT_FOR_ETCD};
 use crate::daemon::{schemes, stopped};
 
 pub(super) const FLAG_HAS_NO_EFFECT: &str = "--force-new-cluster has no effect on a directory that was restored for \
-    several members: this member waits for \
-     the others; to start alone, restore with an --initial-cluster of one";
+    several members: this member waits for the others; to start alone, restore with an --initial-cluster of one";
 
 /// Shows how far a conversion has come.
 pub(crate) trait ShowProgress: Send + 'static {
