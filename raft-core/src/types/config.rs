@@ -62,7 +62,7 @@ pub struct Config {
     /// membership are refused, until somebody proposes a command. (A [`Driver`](crate::driver::Driver) refuses such a read
     /// as busy after two election timeouts.)
     pub no_op_on_election: bool,
-    /// Largest command, in bytes.
+    /// Largest command, in bytes. Give all nodes the same value.
     pub max_entry_bytes: usize,
     /// Most bytes of entries in one AppendEntries. A larger single entry travels alone.
     pub max_append_bytes: usize,
