@@ -100,7 +100,9 @@ pub use lifecycle::exit;
 #[doc(hidden)]
 pub use node::backup::serving as backups;
 #[doc(hidden)]
-pub use node::backup::{NewBackup, open_backup, open_newest_snapshot, read_state, write_backup, write_state};
+pub use node::backup::{
+    NewBackup, Provenance, open_backup, open_newest_snapshot, read_backup, read_state, write_backup, write_state,
+};
 #[doc(hidden)]
 pub use node::{
     recover::StoppedNode,

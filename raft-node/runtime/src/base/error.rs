@@ -335,8 +335,8 @@ pub enum BackupError {
     File(#[from] SnapshotFileError),
 }
 
-/// Version of the format of snapshot files.
-pub(crate) const FORMAT: u32 = 1;
+/// The newest format of snapshot files and backups.
+pub(crate) const FORMAT: u32 = 2;
 
 /// Why a snapshot file cannot be written, read or used.
 #[derive(Debug, thiserror::Error)]

@@ -19,6 +19,7 @@ use crate::base::requests::view::View;
 use crate::event_loop::open;
 use crate::snapshot::file::{self, FileHeader, FileReader};
 use crate::snapshot::names::{Kind, kind_of};
+pub use crate::snapshot::provenance::Provenance;
 
 /// The entry that stands for a state which comes from elsewhere.
 pub(super) const FIRST_ENTRY: LogId = LogId { term: Term(1), index: LogIndex(1) };
@@ -58,12 +59,28 @@ pub fn open_backup(path: &Path) -> Result<(SnapshotMeta, impl io::Read + use<>),
     Ok((state.header.meta.clone(), state))
 }
 
-/// Writes the `view` to `out` as a backup.
+/// Like [`open_backup`], for a backup that is read once. Also returns its provenance, if it has one.
+///
+/// # Errors
+/// Its header cannot be read.
+pub fn read_backup<R: io::Read>(
+    backup: R,
+    name: &Path,
+) -> Result<(SnapshotMeta, Option<Provenance>, impl io::Read + use<R>), SnapshotFileError> {
+    let state = FileReader::read(backup, name)?.allowing_padding();
+    Ok((state.header.meta.clone(), state.provenance.clone(), state))
+}
+
+/// Writes the `view` to `out` as a backup without a provenance, as a node sends it.
 ///
 /// # Errors
 /// Those of `out` and of the state machine.
 pub fn write_backup(view: View, out: &mut dyn io::Write) -> io::Result<()> {
-    write_header(view.meta.clone(), out)?;
+    write_view(view, None, out)
+}
+
+fn write_view(view: View, provenance: Option<&Provenance>, out: &mut dyn io::Write) -> io::Result<()> {
+    write_header(view.meta.clone(), provenance, out)?;
     write_body(out, |chunks| view.write_to(chunks))
 }
 
@@ -71,13 +88,18 @@ pub fn write_backup(view: View, out: &mut dyn io::Write) -> io::Result<()> {
 ///
 /// # Errors
 /// Those of `state` and `out`.
-pub fn write_state(meta: SnapshotMeta, state: &mut dyn io::Read, out: &mut dyn io::Write) -> io::Result<()> {
-    write_header(meta, out)?;
+pub fn write_state(
+    meta: SnapshotMeta,
+    provenance: Option<&Provenance>,
+    state: &mut dyn io::Read,
+    out: &mut dyn io::Write,
+) -> io::Result<()> {
+    write_header(meta, provenance, out)?;
     write_body(out, |chunks| io::copy(state, chunks).map(drop))
 }
 
-fn write_header(meta: SnapshotMeta, out: &mut dyn io::Write) -> io::Result<()> {
-    out.write_all(&FileHeader { group: GroupId::FIRST, id: rand::random(), meta }.encode())
+fn write_header(meta: SnapshotMeta, provenance: Option<&Provenance>, out: &mut dyn io::Write) -> io::Result<()> {
+    out.write_all(&FileHeader { group: GroupId::FIRST, id: rand::random(), meta }.encode_with(provenance))
 }
 
 /// Writes what follows the header of a backup: the `state` in chunks, and the footer.

@@ -70,7 +70,7 @@ impl Node {
             apply_up_to(tools, group, whole, last.index)?;
             let mut view = View::of(cut(whole)?, SnapshotMeta { last, membership: (*status.membership).clone() });
             view.call_off = tools.call_off.clone();
-            let backup = save_view(view, &to).map_err(StartError::from)?;
+            let backup = save_view(view, None, &to).map_err(StartError::from)?;
             Ok(Backup { may_be_stale: true, ..backup })
         })
         .await

@@ -1,13 +1,16 @@
 //! The format of snapshot files. Checksums cover every byte, and the footer shows that the end is there.
 //!
 //! ```text
-//! header   "raftsnap" | format u32 = 1 | group u64 | id u64 | last term u64 | last index u64 | membership length u32 | membership | crc32c u32
+//! header   "raftsnap" | format u32 | group u64 | id u64 | last term u64 | last index u64 | membership length u32 | membership | crc32c u32
 //! chunk    length u32 > 0 | crc32c u32 of the chunk's number (u64) and the data | data
 //! footer   0 u32 | crc32c u32 of what follows | number of chunks u64 | bytes of data u64
 //! ```
 //!
 //! Numbers are big-endian. What the data mean is the state machine's business. The header must stay like this in later
 //! formats: its checksum tells a newer format from a damaged one.
+//!
+//! Format 2 has a [`Provenance`] between the header and the first chunk. Only backup files use it. A node's own snapshots,
+//! and all that a node sends, have format 1.
 
 use std::fs::File;
 use std::io::{self, Read, Write};
@@ -16,6 +19,7 @@ use std::sync::Arc;
 
 use raft_core::{GroupId, LogId, LogIndex, Membership, SnapshotMeta, Term};
 
+use super::provenance::{self, Provenance};
 use super::rate_limiter::{RateLimiter, Traffic};
 use super::source::Growth;
 use crate::base::error::{FORMAT, SnapshotFileError};
@@ -23,6 +27,8 @@ use crate::base::files::reserve::Reserve;
 use crate::base::threads::cancel::{CallOff, Watched};
 
 const MAGIC: &[u8; 8] = b"raftsnap";
+/// The format without a [`Provenance`].
+const PLAIN: u32 = 1;
 /// Most bytes of data in a chunk.
 pub(crate) const CHUNK: usize = 256 << 10;
 /// Bytes of a chunk before its data.
@@ -47,9 +53,18 @@ pub(crate) struct FileHeader {
 
 impl FileHeader {
     pub(crate) fn encode(&self) -> Vec<u8> {
+        self.encode_as(PLAIN)
+    }
+
+    /// The beginning of a backup, up to its first chunk.
+    pub(crate) fn encode_with(&self, provenance: Option<&Provenance>) -> Vec<u8> {
+        provenance.map_or_else(|| self.encode(), |provenance| [self.encode_as(FORMAT), provenance.encode()].concat())
+    }
+
+    fn encode_as(&self, format: u32) -> Vec<u8> {
         let membership = self.meta.membership.encode();
         let mut bytes = MAGIC.to_vec();
-        bytes.extend_from_slice(&FORMAT.to_be_bytes());
+        bytes.extend_from_slice(&format.to_be_bytes());
         for number in [self.group.0, self.id, self.meta.last.term.0, self.meta.last.index.0] {
             bytes.extend_from_slice(&number.to_be_bytes());
         }
@@ -197,9 +212,11 @@ fn checksum(number: u64, data: &[u8]) -> u32 {
 /// that nothing follows it.
 #[derive(Debug)]
 pub(crate) struct FileReader<R = File> {
-    file: R,
+    /// The limit only counts the bytes that have been read.
+    file: io::Take<R>,
     path: PathBuf,
     pub(crate) header: FileHeader,
+    pub(crate) provenance: Option<Provenance>,
     chunk: Vec<u8>,
     at: usize,
     chunks: u64,
@@ -209,7 +226,7 @@ pub(crate) struct FileReader<R = File> {
     failure: Option<SnapshotFileError>,
     /// Limits a reader in the background.
     limit: Option<Arc<RateLimiter>>,
-    /// Whether the file has the size of a backup that was [padded](Self::open_backup).
+    /// Whether the file is a backup, which may be [padded](Self::open_backup).
     may_be_padded: bool,
 }
 
@@ -229,9 +246,7 @@ impl FileReader {
             let source = io::Error::new(io::ErrorKind::InvalidInput, why);
             return Err(SnapshotFileError::Io { path: path.to_owned(), source });
         }
-        let reader = FileReader::open(path)?;
-        let may_be_padded = reader.file.metadata().is_ok_and(|file| file.len() % BLOCK as u64 == HASH as u64);
-        Ok(FileReader { may_be_padded, ..reader })
+        FileReader::open(path).map(FileReader::allowing_padding)
     }
 
     /// Reads a whole file to check it.
@@ -255,12 +270,14 @@ impl FileReader {
 
 impl<R: Read> FileReader<R> {
     /// Reads the header from `file`. `path` is only for error messages.
-    pub(crate) fn read(mut file: R, path: &Path) -> Result<Self, SnapshotFileError> {
-        let header = read_header(&mut file, path)?;
+    pub(crate) fn read(file: R, path: &Path) -> Result<Self, SnapshotFileError> {
+        let mut file = file.take(u64::MAX);
+        let (header, provenance) = read_header(&mut file, path)?;
         Ok(FileReader {
             file,
             path: path.to_owned(),
             header,
+            provenance,
             chunk: Vec::new(),
             at: 0,
             chunks: 0,
@@ -270,6 +287,11 @@ impl<R: Read> FileReader<R> {
             limit: None,
             may_be_padded: false,
         })
+    }
+
+    /// Accepts the end of a backup that was [padded](FileReader::open_backup).
+    pub(crate) fn allowing_padding(self) -> Self {
+        FileReader { may_be_padded: true, ..self }
     }
 
     /// Keeps the reader to the rate for the disk.
@@ -325,9 +347,11 @@ impl<R: Read> FileReader<R> {
             return Err(self.damaged("the footer does not fit"));
         }
         let mut more = Vec::new();
+        let size = u64::MAX - self.file.limit();
+        let padding = (size.next_multiple_of(BLOCK as u64) - size) as usize;
         let is_padding = |more: &[u8]| {
             more.split_last_chunk::<HASH>()
-                .is_some_and(|(zeros, _)| zeros.len() < BLOCK && zeros.iter().all(|it| *it == 0))
+                .is_some_and(|(zeros, _)| zeros.len() == padding && zeros.iter().all(|it| *it == 0))
         };
         match (&mut self.file).take((BLOCK + HASH) as u64).read_to_end(&mut more) {
             Ok(length) if length == 0 || self.may_be_padded && is_padding(&more) => {
@@ -359,7 +383,7 @@ impl<R: Read> Read for FileReader<R> {
     }
 }
 
-fn read_header(file: &mut impl Read, path: &Path) -> Result<FileHeader, SnapshotFileError> {
+fn read_header(file: &mut impl Read, path: &Path) -> Result<(FileHeader, Option<Provenance>), SnapshotFileError> {
     let damaged = |what: &str| SnapshotFileError::Damaged { path: path.to_owned(), what: what.to_owned() };
     let mut bytes = vec![0; FIXED];
     fill(file, &mut bytes, path)?;
@@ -377,14 +401,26 @@ fn read_header(file: &mut impl Read, path: &Path) -> Result<FileHeader, Snapshot
     if crc32c::crc32c(&bytes) != u32::from_be_bytes(crc) {
         return Err(damaged("the header fails its checksum"));
     }
-    let format = be_u32(&bytes[8..12]);
-    if format != FORMAT {
-        return Err(SnapshotFileError::NewerFormat { path: path.to_owned(), found: format });
-    }
+    let provenance = match be_u32(&bytes[8..12]) {
+        PLAIN => None,
+        FORMAT => Some(read_provenance(file, path)?),
+        found => return Err(SnapshotFileError::NewerFormat { path: path.to_owned(), found }),
+    };
     let number = |at: usize| bytes[at..at + 8].iter().fold(0, |n, &byte| n << 8 | u64::from(byte));
     let membership = Membership::decode(&bytes[FIXED..]).map_err(|error| damaged(&error.to_string()))?;
     let meta = SnapshotMeta { last: LogId::new(Term(number(28)), LogIndex(number(36))), membership };
-    Ok(FileHeader { group: GroupId(number(12)), id: number(20), meta })
+    Ok((FileHeader { group: GroupId(number(12)), id: number(20), meta }, provenance))
+}
+
+fn read_provenance(file: &mut impl Read, path: &Path) -> Result<Provenance, SnapshotFileError> {
+    let mut fixed = [0; provenance::FIXED];
+    fill(file, &mut fixed, path)?;
+    let mut rest = vec![0; Provenance::length_after(&fixed)];
+    fill(file, &mut rest, path)?;
+    Provenance::decode(&fixed, &rest).ok_or_else(|| SnapshotFileError::Damaged {
+        path: path.to_owned(),
+        what: "its date and cluster cannot be read".into(),
+    })
 }
 
 /// Like `read_exact`, but an end that comes too early is damage.
@@ -518,7 +554,27 @@ mod tests {
         let crc = crc32c::crc32c(&bytes);
         bytes.extend_from_slice(&crc.to_be_bytes());
         std::fs::write(&path, &bytes).unwrap();
-        assert!(matches!(FileReader::check(&path), Err(SnapshotFileError::NewerFormat { found: 2, .. })));
+        assert!(matches!(FileReader::check(&path), Err(SnapshotFileError::NewerFormat { found: 3, .. })));
+    }
+
+    #[test]
+    fn only_a_file_with_a_provenance_has_format_2_and_every_byte_of_it_is_checked() {
+        let read = |bytes: &[u8]| {
+            let mut reader = FileReader::read(bytes, Path::new("backup"))?;
+            reader.check_rest().map(|()| (reader.header, reader.provenance))
+        };
+        for (provenance, format) in [(None, 1), (Some(Provenance::now("prod", true)), 2)] {
+            let head = header().encode_with(provenance.as_ref());
+            let good = [&head[..], &chunk_head(0, b"data"), b"data", &footer(1, 4)].concat();
+            assert_eq!(be_u32(&good[8..12]), format);
+            assert_eq!(read(&good).unwrap(), (header(), provenance));
+            for at in 0..good.len() {
+                let mut bad = good.clone();
+                bad[at] ^= 1;
+                assert!(matches!(read(&bad), Err(SnapshotFileError::Damaged { .. })), "byte {at}");
+                assert!(matches!(read(&good[..at]), Err(SnapshotFileError::Damaged { .. })), "cut at {at}");
+            }
+        }
     }
 
     #[test]

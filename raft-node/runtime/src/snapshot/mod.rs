@@ -17,6 +17,7 @@ pub(crate) mod log_size;
 pub(crate) mod manager;
 pub(crate) mod names;
 pub(crate) mod policy;
+pub(crate) mod provenance;
 pub(crate) mod rate_limiter;
 mod removal;
 pub(crate) mod source;

@@ -290,6 +290,6 @@ impl RemoteCopy {
         let (meta, mut state) =
             read_state(download.map_err(io::Error::other)?, name.as_ref()).map_err(io::Error::other)?;
         let last = meta.last;
-        write_state(meta, &mut state, out).map(|()| last)
+        write_state(meta, None, &mut state, out).map(|()| last)
     }
 }

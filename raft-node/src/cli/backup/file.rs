@@ -60,7 +60,7 @@ impl Target {
         let last = meta.last;
         let mut state = Shown { state, bytes: 0, progress: Progress::new(self.json) };
         let written = self.backup.fill(self.node_dir.as_deref(), |out| match self.format {
-            Format::Native => write_state(meta, &mut state, out),
+            Format::Native => write_state(meta, None, &mut state, out),
             Format::Etcd => {
                 raft_node_etcd::files::export(&mut state, self.backup.folder(), |_| Ok(out))?;
                 // Only its end shows that the state was whole.

@@ -5,7 +5,7 @@ use std::path::Path;
 use bytes::Bytes;
 use raft_node_api::Consistency;
 
-use super::{Backup, NewBackup, write_backup};
+use super::{Backup, NewBackup, Provenance, write_view};
 use crate::base::error::{BackupError, SnapshotError, SnapshotFileError};
 use crate::base::requests::view::View;
 use crate::handle::Raft;
@@ -26,8 +26,10 @@ impl Raft {
     pub async fn back_up(&self, to: impl AsRef<Path>) -> Result<Backup, BackupError> {
         let to = to.as_ref().to_owned();
         self.read(Bytes::new(), Consistency::Linearizable).await.map_err(BackupError::Unconfirmed)?;
+        let cluster = self.reports().map_or_default(|reports| reports.tls().borrow().name().cluster.clone());
+        let provenance = Provenance::now(&cluster, false);
         let view = self.view().await?;
-        match tokio::task::spawn_blocking(move || save_view(view, &to)).await {
+        match tokio::task::spawn_blocking(move || save_view(view, Some(&provenance), &to)).await {
             Ok(saved) => Ok(saved?),
             Err(error) if error.is_panic() => Err(SnapshotError::Failed(error.to_string()).into()),
             Err(_) => Err(SnapshotError::ShuttingDown.into()),
@@ -35,10 +37,10 @@ impl Raft {
     }
 }
 
-pub(crate) fn save_view(view: View, to: &Path) -> Result<Backup, SnapshotFileError> {
+pub(crate) fn save_view(view: View, provenance: Option<&Provenance>, to: &Path) -> Result<Backup, SnapshotFileError> {
     let unwritten = |source| SnapshotFileError::Io { path: to.to_owned(), source };
     let new = NewBackup::create(to)?;
-    new.fill(None, |out| write_backup(view, out)).map_err(unwritten)?;
+    new.fill(None, |out| write_view(view, provenance, out)).map_err(unwritten)?;
     let (header, _) = file::check(new.part())?;
     let bytes = new.finish_with(|_| Ok(())).map_err(unwritten)?;
     Ok(Backup { last: header.meta.last, bytes, may_be_stale: false })
