@@ -5,10 +5,11 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use clap::{Args, Subcommand, ValueEnum};
+use clap::{Args, Subcommand, ValueEnum, ValueHint};
 use raft_node::config::flags::parse_listen_address;
 use raft_node::config::{EngineName, LogFormat};
 
+use super::backup_file::BackupFile;
 use super::values::{DAYS, parse_days, parse_duration, parse_host, parse_ttl};
 use super::{bump, revoke};
 
@@ -87,9 +88,9 @@ pub(super) struct OtherNodesArgs {
 pub(super) struct BackupArgs {
     #[command(flatten)]
     pub(super) node: OfflineArgs,
-    /// The backup: a regular file
-    #[arg(value_name = "BACKUP")]
-    pub(super) file: PathBuf,
+    /// A regular file, or `-` for standard input, which is first copied into the data directory
+    #[arg(value_name = "BACKUP", value_parser = BackupFile::parser(), value_hint = ValueHint::FilePath)]
+    pub(super) file: BackupFile,
 }
 
 #[derive(Debug, Args)]

@@ -4,6 +4,7 @@ mod args;
 mod arguments;
 mod as_etcd;
 mod backup;
+mod backup_file;
 mod bump;
 mod cert;
 mod commands;

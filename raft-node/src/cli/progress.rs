@@ -1,6 +1,7 @@
 //! Progress bars on standard error. They are drawn only on a terminal, and never beside JSON.
 
 use std::fs;
+use std::io::{self, Read};
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::Path;
 use std::sync::mpsc::{RecvTimeoutError, channel};
@@ -99,6 +100,38 @@ impl Progress {
     }
 }
 
+/// A reader that counts its bytes, and shows the count as the progress of a step.
+pub(super) struct Counted<R> {
+    reader: R,
+    step: &'static str,
+    bytes: u64,
+    progress: Progress,
+}
+
+impl<R> Counted<R> {
+    pub(super) fn new(reader: R, step: &'static str, json: bool) -> Self {
+        Counted { reader, step, bytes: 0, progress: Progress::new(json) }
+    }
+
+    pub(super) fn count(&self) -> u64 {
+        self.bytes
+    }
+}
+
+impl<R: Read> Read for Counted<R> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        /// Bytes between two updates.
+        const STEP: u64 = 256 << 10;
+        let before = self.bytes;
+        let length = self.reader.read(buffer)?;
+        self.bytes += length as u64;
+        if before == 0 || before / STEP != self.bytes / STEP {
+            self.progress.show(self.step, Amount::BytesSoFar(self.bytes));
+        }
+        Ok(length)
+    }
+}
+
 /// The step whose file this process has open and has not read to its end.
 fn reading<'a>(steps: &[(&[u8], &'a str)]) -> Option<(&'a str, Amount)> {
     fs::read_dir("/proc/self/fd").ok()?.flatten().find_map(|open| {
@@ -114,8 +147,6 @@ fn reading<'a>(steps: &[(&[u8], &'a str)]) -> Option<(&'a str, Amount)> {
 
 #[cfg(test)]
 mod tests {
-    use std::io::Read as _;
-
     use super::*;
 
     #[test]

@@ -31,10 +31,19 @@ pub struct Database<R = File> {
 impl Database {
     /// Whether this is a regular file in the format of etcd's snapshots, sound or not.
     pub fn is_snapshot(path: &Path) -> bool {
+        path.is_file() && File::open(path).and_then(Self::read_start).is_ok_and(|start| Self::begins_snapshot(&start))
+    }
+
+    /// Reads as much of a file as [`begins_snapshot`](Self::begins_snapshot) needs.
+    pub fn read_start(file: impl Read) -> io::Result<Vec<u8>> {
         let mut start = Vec::new();
-        path.is_file()
-            && File::open(path).and_then(|file| file.take(64).read_to_end(&mut start)).is_ok()
-            && has_magic(&start)
+        file.take(64).read_to_end(&mut start)?;
+        Ok(start)
+    }
+
+    /// Whether a file with this `start` is in the format of etcd's snapshots, sound or not.
+    pub fn begins_snapshot(start: &[u8]) -> bool {
+        has_magic(start)
     }
 
     pub fn of_snapshot(path: &Path) -> Result<Self, Error> {

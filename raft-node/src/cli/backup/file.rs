@@ -1,22 +1,26 @@
-//! The file of a new backup, whatever its state comes from.
+//! The target of a new backup, whatever its state comes from.
 
-use std::io::{self, Read};
+use std::env::temp_dir;
+use std::io::{self, Read, Write};
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result, anyhow, ensure};
 use clap::ValueEnum;
 use raft_core::{LogId, NodeId, SnapshotMeta};
-use raft_node_runtime::{NewBackup, open_newest_snapshot, read_state, write_state};
+use raft_node_runtime::{NewBackup, Provenance, open_newest_snapshot, read_state, write_state};
 
 use super::inspect::{self, Contents};
-use crate::cli::progress::{Amount, Progress};
+use super::stdout::Stdout;
+use crate::cli::backup_file::BackupFile;
+use crate::cli::progress::Counted;
+use crate::cli::scratch::Scratch;
 use crate::daemon::told;
 
 #[derive(Clone, Copy, Debug, ValueEnum)]
 pub(super) enum Format {
     /// The whole state
     Native,
-    /// A snapshot that etcd restores: keys, leases and users, without old revisions. Its disk needs room for twice the keys
+    /// A snapshot that etcd restores: keys, leases and users, without old revisions. Needs free space of twice their size
     Etcd,
 }
 
@@ -26,28 +30,61 @@ pub(super) struct Saved {
     pub(super) last: LogId,
     /// Why it may lack acknowledged writes. Only with `--stale`.
     pub(super) caveat: Option<String>,
-    /// Otherwise the state is that of a `Replica`.
-    pub(super) is_store: bool,
 }
 
 /// The refusal of a node that may lack acknowledged writes.
 pub(super) fn may_be_old(node: NodeId, why: &str) -> String {
-    format!("no backup at node {node}, whose data may be old ({why}; --stale takes them all the same)")
+    format!("no backup at node {node}, whose data may be old (--stale accepts that): {why}")
 }
 
-/// A backup that gets its name once it is whole and verified.
+/// Where a backup is written.
+enum Sink {
+    /// The file gets its name once it is whole and verified.
+    File(NewBackup, PathBuf),
+    Stdout(Stdout),
+}
+
+/// A backup that is finished.
+pub(super) enum Finished {
+    /// It has been read back and verified.
+    File(Contents),
+    Stdout {
+        bytes: u64,
+    },
+}
+
+/// A backup while it is made.
 pub(super) struct Target {
-    backup: NewBackup,
-    pub(super) path: PathBuf,
+    sink: Sink,
     format: Format,
+    /// The name of the cluster.
+    cluster: String,
     /// The data directory of the node that sends the backup, if that runs on this machine.
     node_dir: Option<PathBuf>,
     pub(super) json: bool,
 }
 
 impl Target {
-    pub(super) fn create(path: &Path, format: Format, node_dir: Option<PathBuf>, json: bool) -> Result<Self> {
-        Ok(Target { backup: NewBackup::create(path)?, path: path.to_owned(), format, node_dir, json })
+    pub(super) fn create(
+        to: &BackupFile,
+        format: Format,
+        cluster: &str,
+        node_dir: Option<PathBuf>,
+        json: bool,
+    ) -> Result<Self> {
+        let sink = match to {
+            BackupFile::Path(path) => Sink::File(NewBackup::create(path)?, path.clone()),
+            BackupFile::Stream => Sink::Stdout(Stdout::open()?),
+        };
+        Ok(Target { sink, format, cluster: cluster.to_owned(), node_dir, json })
+    }
+
+    /// A directory for a copy of a node's files: beside the backup, or else among the temporary files.
+    pub(super) fn scratch(&self) -> Result<Scratch> {
+        Scratch::create(match &self.sink {
+            Sink::File(_, path) => path.with_added_extension("copy"),
+            Sink::Stdout(_) => temp_dir().join(format!("raft-node-{:x}.copy", rand::random::<u64>())),
+        })
     }
 
     pub(super) fn check_format(&self, is_store: bool) -> Result<()> {
@@ -55,19 +92,26 @@ impl Target {
         Ok(())
     }
 
-    /// Writes a `state`, in place of whatever was written before.
-    pub(super) fn save(&self, meta: SnapshotMeta, state: &mut dyn Read) -> Result<LogId> {
+    /// Writes a `state`, which is that of a `Replica` unless it `is_store`. In a file, it replaces what was written before.
+    pub(super) fn save(&self, meta: SnapshotMeta, is_store: bool, state: &mut dyn Read) -> Result<LogId> {
         let last = meta.last;
-        let mut state = Shown { state, bytes: 0, progress: Progress::new(self.json) };
-        let written = self.backup.fill(self.node_dir.as_deref(), |out| match self.format {
-            Format::Native => write_state(meta, None, &mut state, out),
+        let mut state = Counted::new(state, "writing the backup", self.json);
+        let write = |out: &mut dyn Write, spill_dir: &Path| match self.format {
+            Format::Native => write_state(meta, Some(&Provenance::now(&self.cluster, is_store)), &mut state, out),
             Format::Etcd => {
-                raft_node_etcd::files::export(&mut state, self.backup.folder(), |_| Ok(out))?;
+                raft_node_etcd::files::export(&mut state, spill_dir, |_| Ok(out))?;
                 // Only its end shows that the state was whole.
                 io::copy(&mut state, &mut io::sink()).map(drop)
             }
-        });
-        written.with_context(|| format!("cannot make {}", self.path.display()))?;
+        };
+        match &self.sink {
+            Sink::File(backup, path) => backup
+                .fill(self.node_dir.as_deref(), |out| write(out, backup.folder()))
+                .with_context(|| format!("cannot make {}", path.display()))?,
+            Sink::Stdout(stdout) => {
+                stdout.fill(|out| write(out, &temp_dir())).context("the backup on standard output is incomplete")?;
+            }
+        }
         Ok(last)
     }
 
@@ -75,7 +119,7 @@ impl Target {
     fn save_snapshot(&self, data_dir: &Path) -> Result<Option<LogId>> {
         let Some(snapshot) = open_newest_snapshot(data_dir)? else { return Ok(None) };
         let (meta, mut state) = read_state(snapshot, data_dir)?;
-        self.save(meta, &mut state).map(Some)
+        self.save(meta, true, &mut state).map(Some)
     }
 
     /// The last resort of `--stale`, after a `failure` to get the present state of the node with this data directory.
@@ -85,38 +129,21 @@ impl Target {
             Ok(Some(last)) => {
                 let caveat =
                     format!("the backup is the node's newest snapshot, which may be much older than its data: {why}");
-                Ok(Saved { last, caveat: Some(caveat), is_store: true })
+                Ok(Saved { last, caveat: Some(caveat) })
             }
             Ok(None) => Err(failure),
-            Err(error) => Err(anyhow!("{why}. Its newest snapshot cannot be used either: {}", told(&error))),
+            Err(error) => Err(anyhow!("{why}\nThe node's newest snapshot cannot be used either: {}", told(&error))),
         }
     }
 
-    pub(super) fn finish(self, is_store: bool) -> Result<Contents> {
-        let contents =
-            inspect::file(self.backup.part(), is_store, self.json).context("the backup cannot be verified")?;
-        self.backup.finish_with(|_| Ok(())).with_context(|| format!("cannot write {}", self.path.display()))?;
-        Ok(contents)
-    }
-}
-
-/// Shows how much of a state has been read.
-struct Shown<'a> {
-    state: &'a mut dyn Read,
-    bytes: u64,
-    progress: Progress,
-}
-
-impl Read for Shown<'_> {
-    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        /// Bytes between two updates.
-        const STEP: u64 = 256 << 10;
-        let before = self.bytes;
-        let length = self.state.read(buffer)?;
-        self.bytes += length as u64;
-        if before == 0 || before / STEP != self.bytes / STEP {
-            self.progress.show("writing the backup", Amount::BytesSoFar(self.bytes));
+    pub(super) fn finish(self) -> Result<Finished> {
+        match self.sink {
+            Sink::File(backup, path) => {
+                let contents = inspect::file(backup.part(), self.json).context("the backup cannot be verified")?;
+                backup.finish_with(|_| Ok(())).with_context(|| format!("cannot write {}", path.display()))?;
+                Ok(Finished::File(contents))
+            }
+            Sink::Stdout(stdout) => Ok(Finished::Stdout { bytes: stdout.written() }),
         }
-        Ok(length)
     }
 }

@@ -60,6 +60,15 @@ impl Origin {
         Ok(Origin::Stopped(Directory { path: data_dir, cluster, id, peers, usual_format: Format::Native }))
     }
 
+    /// The name of the cluster.
+    pub(super) fn cluster(&self) -> &str {
+        match self {
+            Origin::Cluster(config) => &config.tls.name().cluster,
+            Origin::Running(config) => &config.cluster,
+            Origin::Stopped(directory) => &directory.cluster,
+        }
+    }
+
     /// The data directory of the node, if it runs on this machine.
     pub(super) fn running_dir(&self) -> Option<PathBuf> {
         match self {
@@ -85,12 +94,12 @@ fn started_as_etcd(dir: &Path) -> Result<Option<Directory>> {
     let Some(Identity { cluster, id, peers, .. }) = Identity::read(&path)? else { return Ok(None) };
     ensure!(
         !stopped::is_running(&path),
-        "the member with the data directory {} runs: use `etcdctl snapshot save`, or stop it first",
+        "the member with the data directory {} is running\nUse `etcdctl snapshot save`, or stop it first.",
         dir.display()
     );
     ensure!(
         !Stored::read(&path).has(Marker::Converting) && !Stored::read(&dir.join(layout::MEMBER)).has(Marker::Moving),
-        "a start of the member was interrupted while it changed {}: start it once more",
+        "a start of the member was interrupted while it changed {}\nStart the member once more.",
         dir.display()
     );
     Ok(Some(Directory { path, cluster, id, peers, usual_format: Format::Etcd }))

@@ -25,7 +25,7 @@ use crate::cli::{ClientArgs, commands};
 const TIMEOUT: Duration = Duration::from_secs(5);
 /// How long it may take for each further piece.
 const PIECE_TIMEOUT: Duration = Duration::from_secs(30);
-const NO_MEMBER: &str = "it is no member of the cluster";
+const NO_MEMBER: &str = "it is not a member of the cluster";
 
 /// Fetches a backup from whichever node can send one.
 pub(super) fn from_cluster(args: &ClientArgs, mut config: ClientConfig, stale: bool, target: &Target) -> Result<Saved> {
@@ -83,10 +83,10 @@ async fn senders(client: &Client) -> Result<Vec<NodeStatus>> {
     Err(failure.map_or_else(|| anyhow!("no node is known"), |error| anyhow!(error).context("no node answers")))
 }
 
-/// Connects to the node where it listens, or else where its peers find it. A node of another founding than the data
+/// Connects to the node where it listens, or else where its peers find it. A node with another cluster UUID than the data
 /// directory's refuses the connection.
 async fn reach(config: &NodeConfig, timeout: Duration) -> Result<(Client, NodeStatus)> {
-    let founding = founding::stored(&config.data_dir).context("its founding id cannot be read")?;
+    let founding = founding::stored(&config.data_dir).context("its cluster UUID cannot be read")?;
     let forwarder = Dialler::new(config.net_settings(), config.tls.load()?).stating(founding).forwarder()?;
     let client = forwarder.client(timeout);
     let listen = on_this_machine(config.listen).to_string();
@@ -126,7 +126,7 @@ fn unconfirmed(status: &NodeStatus, error: client::Error) -> anyhow::Error {
 }
 
 fn stale_caveat(node: NodeId) -> String {
-    format!("node {node} has no majority, so the backup lacks whatever the cluster has written without it")
+    format!("node {node} has no quorum, so the backup lacks what the cluster wrote without it")
 }
 
 /// A backup that a node is sending.
@@ -169,15 +169,15 @@ impl<'a> Sending<'a> {
         let is_store = Facts::of(&self.status).app_version.is_none();
         target.check_format(is_store)?;
         let (meta, mut state) = read_state(self.download, format!("the backup from node {node}").as_ref())?;
-        let last = target.save(meta, &mut state)?;
+        let last = target.save(meta, is_store, &mut state)?;
         let caveat = match logged.saturating_sub(last.index.0) {
             _ if !may_be_stale => None,
             0 => Some(stale_caveat(node)),
             unapplied => Some(format!(
-                "{}, and the last {unapplied} entries of the node's log. A backup of the stopped node has those entries",
+                "{}, and the last {unapplied} entries of its log\nTo include those entries, stop the node and repeat the backup.",
                 stale_caveat(node)
             )),
         };
-        Ok(Saved { last, caveat, is_store })
+        Ok(Saved { last, caveat })
     }
 }

@@ -1,7 +1,7 @@
 //! A backup from the data directory of a node that does not run.
 //!
-//! The store may lack the end of the log, and opening either changes its files. So the work is done in a copy beside the
-//! backup: the directory stays as it is, and may be read-only or belong to another user.
+//! The store may lack the end of the log, and opening either changes its files. So the work is done in a
+//! copy: the directory stays as it is, and may be read-only or belong to another user.
 
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
@@ -18,7 +18,6 @@ use raft_storage::{Engine, Identity};
 use super::file::{Saved, Target, may_be_old};
 use super::origin::Directory;
 use crate::cli::progress::{Amount, Progress, SNAPSHOT};
-use crate::cli::scratch::Scratch;
 use crate::daemon::layout;
 use crate::daemon::stopped::{RENUMBERING, is_running};
 
@@ -26,7 +25,7 @@ use crate::daemon::stopped::{RENUMBERING, is_running};
 pub(super) fn from_directory(directory: &Directory, stale: bool, target: &Target) -> Result<Saved> {
     let Directory { path, id, .. } = directory;
     let fault = recorded_fault(path).map(|why| accept_old(*id, &why, stale)).transpose()?;
-    let scratch = Scratch::create(target.path.with_added_extension("copy"))?;
+    let scratch = target.scratch()?;
     let copy = scratch.path().join("data");
     copy_files(path, &copy, target.json)
         .with_context(|| format!("cannot copy {} into {}", path.display(), scratch.path().display()))?;
@@ -49,7 +48,7 @@ fn recorded_fault(dir: &Path) -> Option<String> {
         return Some(format!("it has stopped, since {}", divergence.cause));
     }
     if Stored::read(dir).has(Marker::OtherCluster) {
-        return Some("it has begun a cluster although another one has it as a member".to_owned());
+        return Some("it has bootstrapped a cluster although it is a member of another one".to_owned());
     }
     let damage = [dir.to_owned(), dir.join(layout::KV)].into_iter().find_map(|dir| Damage::check(&dir).err())?;
     Some(format!("it has stopped, since {damage}"))
@@ -90,8 +89,8 @@ fn save(directory: &Directory, copy: &Path, stale: bool, target: &Target) -> Res
     drop(progress);
     let meta = SnapshotMeta { last: status.last_log, membership: (*status.membership).clone() };
     let view = View::of(store.cut()?.with_context(no_data)?, meta.clone());
-    let last = view.read(|state| Ok(target.save(meta, state)))??;
-    Ok(Saved { last, caveat, is_store: true })
+    let last = view.read(|state| Ok(target.save(meta, true, state)))??;
+    Ok(Saved { last, caveat })
 }
 
 /// A file to be copied.
@@ -117,7 +116,7 @@ fn copy_files(from: &Path, to: &Path, json: bool) -> Result<()> {
         // Not `fs::copy`, which would keep a file read-only.
         io::copy(&mut fs::File::open(from.join(name))?, &mut fs::File::create_new(target)?).map(drop)
     });
-    ensure!(!is_running(from) && list(from)? == files, "the node was started meanwhile: repeat the command");
+    ensure!(!is_running(from) && list(from)? == files, "the node was started during the backup\nRepeat the command.");
     Ok(copied?)
 }
 

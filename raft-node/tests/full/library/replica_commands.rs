@@ -75,6 +75,11 @@ async fn the_program_writes_a_backup_of_a_replica_that_its_builder_restores() {
     let node = start(&files, 1, Gated::default()).await;
     node.submit(5).await.unwrap();
     run(&files, "backup saved --timeout 2m").await.assert_code(0);
+    node.back_up(files.path("own")).await.unwrap();
+    for file in ["saved", "own"] {
+        let inspected = run(&files, &format!("backup --inspect --json {file}")).await.assert_code(0).json();
+        assert_eq!((inspected["cluster"].as_str(), inspected.get("keys")), (Some(CLUSTER), None), "{file}");
+    }
     run(&files, "backup other --timeout 2m --format etcd").await.assert_says(1, "no keys");
     run(&files, "shards placement --timeout 2m").await.assert_says(1, "runs no `Shards`");
     node.shutdown().await.unwrap();

@@ -17,10 +17,9 @@ async fn what_needs_a_regular_file_says_so_without_opening_a_pipe() {
     mknodat(CWD, cluster.dir().join("pipe"), FileType::Fifo, Mode::RWXU, 0).unwrap();
     for line in [
         "restore --config node-1.toml --data-dir new pipe",
-        "restore --config node-1.toml --data-dir new -",
         "backup --config node-1.toml pipe",
         "backup --config node-1.toml /dev/fd/1",
-        "backup --config node-1.toml -",
+        "backup --inspect pipe",
         &format!("import --endpoints {} pipe", cluster.address(NodeId(1))),
         "recover --config node-1.toml --data-dir pipe",
         "cert client --ca pipe --name other --out new",

@@ -47,6 +47,15 @@ async fn backup_restore_and_catch_up_show_a_bar_on_a_terminal() {
     assert!(added.contains("node 2 gets "), "{added}");
 }
 
+#[test]
+fn a_backup_neither_goes_to_a_terminal_nor_comes_from_one() {
+    let cluster = Cluster::prepare(1, "");
+    assert_eq!(on_terminal(cluster.command("backup -"), Command::stdout), (Some(1), String::new()));
+    for line in ["backup --inspect -", "restore --config node-1.toml -"] {
+        assert_eq!(on_terminal(cluster.command(line), Command::stdin).0, Some(1), "{line}");
+    }
+}
+
 #[tokio::test]
 async fn text_is_printed_as_text_and_controls_are_not() {
     let cluster = Cluster::start(1).await;

@@ -1,3 +1,4 @@
 //! Making backups, and restoring them.
 
 mod command;
+mod streams;
