@@ -199,9 +199,12 @@ pub(super) struct StatusArgs {
     /// Show where the time of writes goes instead, on nodes with `timings = true` in `[metrics]`
     #[arg(long)]
     pub(super) timings: bool,
-    /// Only say whether the cluster, and each of its shards, goes on without this node; the exit code is 0 if it does
+    /// Only check that the cluster and each shard keep their quorum without this node; the exit code is 0 if they do
     #[arg(long, value_name = "ID", conflicts_with = "timings", value_parser = clap::value_parser!(u64).range(1..))]
     pub(super) can_stop: Option<u64>,
+    /// With --can-stop: wait up to this long until the node may be stopped, like 90s or 5m
+    #[arg(long, value_name = "TIME", requires = "can_stop", conflicts_with = "timings", value_parser = parse_duration)]
+    pub(super) wait: Option<Duration>,
     #[command(flatten)]
     pub(super) client: ClientArgs,
 }

@@ -2,38 +2,39 @@
 
 mod can_stop;
 mod crl;
+mod divergence;
 pub(super) mod problems;
 mod quorums;
+mod verdict;
 
-use anyhow::{Result, bail};
+use anyhow::Result;
 use raft_core::NodeId;
 use raft_node::Stage;
-use raft_node::client::Client;
 use raft_node::client::protocol::{NodeStatus, SnapshotTransfer};
 use raft_node_api::facts::names::{STORE_BYTES, STORE_KEYS};
-use raft_node_cluster::monitoring::split_brain;
 use raft_node_cluster::monitoring::text::{lacks, size};
 use serde_json::{Value, json};
 
 use self::problems::Problems;
 use super::commands::{self, reason};
 use super::shards::{Answers, Survey};
-use super::{ClientArgs, Done, StatusArgs, output, verify};
+use super::{Done, StatusArgs, output};
 
-const HEADERS: [&str; 14] = [
+const HEADERS: [&str; 15] = [
     "NODE", "ROLE", "TERM", "LEADER", "START", "COMMIT", "APPLIED", "DURABLE", "LAST", "FREE", "KEYS", "SIZE", "CRL",
-    "NOTE",
+    "VERSION", "NOTE",
 ];
 
 pub(super) fn run(args: &StatusArgs) -> Result<Done> {
-    let StatusArgs { client: args, timings, can_stop } = args;
+    let StatusArgs { client: args, timings, can_stop, wait } = args;
     commands::with_client(args, false, async |client| {
+        if let Some(id) = can_stop {
+            return verdict::run(args, &client, NodeId(*id), wait.unwrap_or_default()).await;
+        }
         let answers = client.status_of_all().await;
         let survey = Survey::take(&client, &answers).await;
         let problems = survey.as_ref().map(Problems::of);
-        if can_stop.is_some() {
-            // The verdict is all that is printed.
-        } else if args.json {
+        if args.json {
             let mut document = as_json(&answers);
             if let Some(problems) = &problems {
                 document["shards"] = problems.as_json();
@@ -46,41 +47,12 @@ pub(super) fn run(args: &StatusArgs) -> Result<Done> {
                 output::text(&format!("\n{}", problems.as_text()))?;
             }
         }
-        if let Some([one, other]) = split_brain(&answers) {
-            bail!(
-                "the nodes are separate clusters, whose data differ: node {one} is in one, and node {other} in another. Keep one \
-                 of them; stop the nodes of the others, move their data directories aside, and add them to it with --join"
-            );
-        }
-        verify::check_histories(answers.values().flatten())?;
-        if let Some(id) = can_stop {
-            return say_if_can_stop(args, &client, NodeId(*id), &answers, survey.as_ref()).await;
-        }
+        divergence::check(&answers)?;
         if !answers.values().flatten().any(NodeStatus::is_leader) {
             return Ok(Done::NoLeader);
         }
         problems.map_or(Ok(Done::Ok), |problems| problems.outcome())
     })
-}
-
-async fn say_if_can_stop(
-    args: &ClientArgs,
-    client: &Client,
-    id: NodeId,
-    answers: &Answers,
-    shards: Option<&Survey>,
-) -> Result<Done> {
-    let Some(leader) = can_stop::leader(answers) else {
-        output::notice(args, "error", &format!("do not stop node {id}: no node that answers leads"));
-        return Ok(Done::NoLeader);
-    };
-    let mut why = can_stop::judge(id, leader, answers)?;
-    if let Some(survey) = shards {
-        quorums::check(client, survey, id, leader, answers).await?;
-        why.push_str("; no shard would lose its quorum");
-    }
-    output::line(args, &json!({ "node": id, "can_stop": true }), &why)?;
-    Ok(Done::Ok)
 }
 
 fn as_json(answers: &Answers) -> Value {
@@ -117,6 +89,7 @@ fn as_table(answers: &Answers) -> String {
                 status.metrics.get(STORE_KEYS).map_or("-".into(), u64::to_string),
                 bytes(status, STORE_BYTES),
                 crl::number(status),
+                status.version.clone(),
                 note(status, answers),
             ],
             Err(error) => {
@@ -264,11 +237,11 @@ mod tests {
     #[test]
     fn the_table_has_a_line_for_each_node() {
         let expected = "\
-NODE  ROLE         TERM  LEADER  START  COMMIT  APPLIED  DURABLE  LAST  FREE   KEYS  SIZE   CRL  NOTE
-1     leader       3     1       100    120     119      121      121   80GiB  7     64MiB  -    not ready: it hands over, node 2 lacks 4 entries (512 B), \
+NODE  ROLE         TERM  LEADER  START  COMMIT  APPLIED  DURABLE  LAST  FREE   KEYS  SIZE   CRL  VERSION  NOTE
+1     leader       3     1       100    120     119      121      121   80GiB  7     64MiB  -    0.1.0    not ready: it hands over, node 2 lacks 4 entries (512 B), \
 node 3 not heard for 4.3 s and lacks 9000 entries (about 32 MiB), node 4 lacks 121 entries and did not get a snapshot: 11 MiB are free: too few for 31 MiB, node 5 has everything, \
 snapshot to node 3: 25 % of 20 MiB
-2     unreachable                                                                                no answer
+2     unreachable                                                                                         no answer
 ";
         assert_eq!(as_table(&answers()), expected);
     }
@@ -300,6 +273,7 @@ snapshot to node 3: 25 % of 20 MiB
         assert_eq!((&nodes[0]["lags"]["2"]["bytes"], &nodes[0]["snapshots"][0]["peer"]), (&json!(512), &json!(3)));
         assert_eq!((&nodes[0]["transferring_to"], &nodes[0]["not_ready"]), (&json!(2), &json!("it hands over")));
         assert_eq!((&nodes[0]["reachable"], &nodes[0]["metrics"]["log.syncs"]), (&json!(true), &json!(9)));
+        assert_eq!(nodes[0]["version"], json!("0.1.0"));
         assert_eq!(nodes[0]["refusals"]["3"], json!("who are you"));
         assert_eq!((&nodes[1]["node"], &nodes[1]["reachable"]), (&json!(2), &json!(false)));
         assert!(nodes[1]["error"].as_str().unwrap().contains("no answer"));

@@ -10,10 +10,15 @@ use crate::cli::shards::Answers;
 /// A voter that lacks more entries would hold up writes until it has them. Under load it always lacks some.
 const BEHIND: u64 = 10_000;
 
-/// Returns why the cluster goes on without node `id`, or fails with why it may not.
+/// Fails unless node `id` is a member.
+pub(super) fn check_member(id: NodeId, leader: &NodeStatus) -> Result<()> {
+    ensure!(leader.members.contains_key(&id), "node {id} is not a member\n`raft-node member list` shows the members.");
+    Ok(())
+}
+
+/// Returns why the cluster goes on without the member `id`, or fails with why it may not.
 pub(super) fn judge(id: NodeId, leader: &NodeStatus, answers: &Answers) -> Result<String> {
-    ensure!(leader.members.contains_key(&id), "node {id} is no member: `raft-node member list` shows the members");
-    ensure!(is_settled(leader), "do not stop node {id} yet: a change of the members is under way");
+    ensure!(is_settled(leader), "do not stop node {id} yet: a membership change is under way");
     let count = count_without(id, leader, answers).map_err(|why| anyhow!("do not stop node {id}: {why}"))?;
     Ok(format!("node {id} can be stopped: {count}"))
 }
@@ -86,7 +91,8 @@ mod tests {
         });
         change(&mut nodes);
         let answers = nodes.iter().filter(|it| !it.role.is_empty()).map(|it| (it.node, Ok(it.clone()))).collect();
-        judge(NodeId(id), &nodes[0], &answers).unwrap_or_else(|error| format!("NO {error}"))
+        let verdict = check_member(NodeId(id), &nodes[0]).and_then(|()| judge(NodeId(id), &nodes[0], &answers));
+        verdict.unwrap_or_else(|error| format!("NO {error}"))
     }
 
     fn lag(nodes: &mut [NodeStatus], lag: Lag) {
@@ -133,7 +139,7 @@ mod tests {
 
     #[test]
     fn an_unknown_node_and_a_change_of_members_get_no_yes() {
-        assert!(verdict(5, |_| ()).starts_with("NO node 5 is no member"));
+        assert!(verdict(5, |_| ()).starts_with("NO node 5 is not a member"));
         assert!(verdict(2, |nodes| nodes[0].membership_index = 1).ends_with("under way"));
         let joint: Change = |nodes| nodes[0].members.get_mut(&NodeId(4)).unwrap().role = "incoming".into();
         assert!(verdict(2, joint).ends_with("under way"));
