@@ -25,7 +25,7 @@ use super::drop_in::InPlaceOfEtcd;
 use super::repair::{self, End};
 use super::services::{self, Services};
 use super::signals::Signals;
-use super::{advice, damage, layout, recovery, secret_peers, start};
+use super::{advice, damage, layout, recovery, secret_peers, start, systemd};
 
 /// Runs a node until it is told to stop, fails, or is to start again. `joins` is whether the command line says so.
 pub(crate) async fn run(mut config: NodeConfig, joins: bool, signals: Signals) -> Result<End> {
@@ -114,6 +114,10 @@ async fn serve(config: &NodeConfig, parts: Parts<'_>, Signals { mut stop, reload
     services.start(kv_service.clone(), monitoring.findings().clone(), repair.clone());
     node.spawn(secret_peers::follow(config.clone(), application.clone(), certificates.sender()));
     services.keep_certificates(&node, certificates, reload);
+    // In etcd mode, `in_place` notifies systemd when the member serves, as etcd does.
+    if config.drop_in.is_none() {
+        node.spawn(systemd::notify_ready());
+    }
     let bootstrap = config.bootstrap();
     let mut end = End::Stopped;
     let failure = tokio::select! {

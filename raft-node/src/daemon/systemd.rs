@@ -1,4 +1,8 @@
 //! Tells systemd that the node is ready, for a unit with `Type=notify`: see `sd_notify(3)`.
+//!
+//! In native mode a node is ready once it has opened its data and its ports. It need not have a cluster or a leader:
+//! otherwise `systemctl start` would block on the first node until the others run. For a bootstrap or a repair the process
+//! executes itself again, with the same process id and environment, and then notifies systemd a second time, which is harmless.
 
 use std::ffi::OsStr;
 use std::io;

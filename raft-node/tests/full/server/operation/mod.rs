@@ -3,4 +3,5 @@
 mod certificates;
 mod health;
 mod probes;
+mod restarts;
 mod space;
