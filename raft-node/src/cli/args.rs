@@ -22,26 +22,26 @@ pub(super) struct ServeArgs {
     /// Only check the settings and the certificates, and say what a start would do; nothing is written
     #[arg(long)]
     pub(super) check: bool,
-    /// Instead of `node.data_dir`
+    /// Overrides `node.data_dir`
     #[arg(long, value_name = "DIR")]
     pub(super) data_dir: Option<PathBuf>,
-    /// Instead of `node.listen`
+    /// Overrides `node.listen`
     #[arg(long, value_name = "ADDRESS", value_parser = parse_listen_address)]
     pub(super) listen: Option<SocketAddr>,
-    /// Join a cluster that has begun without this node; `raft-node member add` then adds it. Of no effect on a node
-    /// that has started before
+    /// With an empty data directory, never bootstrap: wait for `raft-node member add`, even with `join = false` or
+    /// after `new-cluster`
     #[arg(long)]
     pub(super) join: bool,
-    /// Storage engine of the log, instead of `storage.engine`
+    /// Storage engine of the log. Overrides `storage.engine`
     #[arg(long, env = "RAFT_NODE_ENGINE")]
     pub(super) engine: Option<EngineName>,
-    /// Instead of `log.level`: error, warn, info, debug, trace, or directives like `info,raft_net=debug`
+    /// Overrides `log.level`: error, warn, info, debug, trace, or directives like `info,raft_net=debug`
     #[arg(long, value_name = "LEVEL")]
     pub(super) log_level: Option<String>,
-    /// Instead of `log.format`
+    /// Overrides `log.format`
     #[arg(long, value_name = "FORMAT")]
     pub(super) log_format: Option<LogFormat>,
-    /// Exit with this code instead of 1 if damaged data is not repaired, so that a service manager can tell when not to restart
+    /// Exit with this code instead of 1 if corrupt data is not repaired, so that a service manager does not restart the node
     #[arg(long, value_name = "CODE", value_parser = clap::value_parser!(u8).range(1..))]
     pub(super) damage_exit_code: Option<u8>,
 }
@@ -52,7 +52,7 @@ pub(super) struct OfflineArgs {
     /// TOML file of the node; needed unless variables have all settings
     #[arg(long, value_name = "FILE", env = "RAFT_NODE_CONFIG")]
     pub(super) config: Option<PathBuf>,
-    /// Instead of `node.data_dir`
+    /// Overrides `node.data_dir`
     #[arg(long, value_name = "DIR")]
     pub(super) data_dir: Option<PathBuf>,
     /// Print JSON, errors too
@@ -64,12 +64,12 @@ pub(super) struct OfflineArgs {
 pub(super) struct RecoverArgs {
     #[command(flatten)]
     pub(super) node: OfflineArgs,
-    /// Make the change, instead of only showing what would follow
+    /// Carry out the recovery. Without this flag, the command is a dry run
     #[arg(long)]
     pub(super) force: bool,
     #[command(flatten)]
     pub(super) bump: bump::RevisionArgs,
-    /// Switch authentication off, as after the password of root was lost. Users and roles stay
+    /// Disable authentication, for example if the password of root is lost. Users and roles stay
     #[arg(long)]
     pub(super) disable_auth: bool,
     #[command(flatten)]
@@ -78,8 +78,8 @@ pub(super) struct RecoverArgs {
 
 #[derive(Debug, Args)]
 pub(super) struct OtherNodesArgs {
-    /// Go on although other nodes cannot be asked, as with an expired certificate. If one of them is a member that still
-    /// runs, writes are lost
+    /// Continue although other nodes cannot be asked, for example because their names do not resolve. If one of them is
+    /// still a running member, writes are lost
     #[arg(long)]
     pub(super) assume_lost: bool,
 }
@@ -97,7 +97,7 @@ pub(super) struct BackupArgs {
 pub(super) struct RestoreArgs {
     #[command(flatten)]
     pub(super) backup: BackupArgs,
-    /// Storage engine of the log, instead of `storage.engine`
+    /// Storage engine of the log. Overrides `storage.engine`
     #[arg(long, env = "RAFT_NODE_ENGINE")]
     pub(super) engine: Option<EngineName>,
     #[command(flatten)]
@@ -108,7 +108,7 @@ pub(super) struct RestoreArgs {
 
 #[derive(Debug, Subcommand)]
 pub(super) enum CertCommand {
-    /// Make the authority of a cluster: ca.pem for everybody, ca.key for nobody but you, and an empty revocation list
+    /// Make a cluster's CA: its certificate ca.pem, its secret key ca.key, and an empty CRL
     Ca {
         /// Name of the cluster: lower-case letters, digits, hyphens
         #[arg(long)]
@@ -146,9 +146,9 @@ pub(super) enum CertCommand {
         #[command(flatten)]
         out: OutArgs,
     },
-    /// Add certificates to the revocation list, crl.pem in the authority's folder
+    /// Add certificates to the CRL, which is crl.pem in the CA's directory
     ///
-    /// Then copy the list to every node. Within seconds a node refuses these certificates, and ends their connections.
+    /// Then copy the CRL to every node. Within seconds a node refuses these certificates, and closes their connections.
     Revoke {
         #[command(flatten)]
         authority: AuthorityArgs,
@@ -159,7 +159,7 @@ pub(super) enum CertCommand {
 
 #[derive(Debug, Args)]
 pub(super) struct AuthorityArgs {
-    /// Folder with the files that `cert ca` made. For a CA of your own: ca.pem, ca.key and, to issue certificates for nodes and
+    /// Directory with the files that `cert ca` made. For a CA of your own: ca.pem, ca.key and, to issue certificates for nodes and
     /// clients, a file ca.cluster with the cluster's name
     #[arg(id = "authority", long = "ca", value_name = "DIR")]
     pub(super) dir: PathBuf,
@@ -167,10 +167,10 @@ pub(super) struct AuthorityArgs {
 
 #[derive(Debug, Args)]
 pub(super) struct OutArgs {
-    /// Folder for the new files; created if need be
+    /// Directory for the new files; created if it is missing
     #[arg(id = "out", long = "out", value_name = "DIR")]
     pub(super) dir: PathBuf,
-    /// How many days the certificate is valid: 90, 90d or 1y. etcd's clients refuse all certificates of an expired authority
+    /// How many days the certificate is valid: 90, 90d or 1y. etcd's clients refuse all certificates of an expired CA
     #[arg(long, default_value_t = DAYS, value_parser = parse_days)]
     pub(super) days: u32,
     /// Overwrite files that exist
@@ -183,7 +183,7 @@ pub(super) struct ClientArgs {
     /// TOML file of the client; needed unless variables have all settings
     #[arg(long, value_name = "FILE", env = "RAFT_CLIENT_CONFIG")]
     pub(super) config: Option<PathBuf>,
-    /// How long to try in all, like 5 (seconds), 300ms or 2m [default: 5s, or `timeout_ms` of the file]
+    /// How long the request may take, including retries, like 5 (seconds), 300ms or 2m [default: 5s, or `timeout_ms` of the file]
     #[arg(long, value_name = "TIME", value_parser = parse_duration)]
     pub(super) timeout: Option<Duration>,
     /// Connect over TCP at once, and not only when UDP brings no answer
@@ -196,7 +196,7 @@ pub(super) struct ClientArgs {
 
 #[derive(Debug, Args)]
 pub(super) struct StatusArgs {
-    /// Show where the time of writes goes instead, on nodes with `timings = true` in `[metrics]`
+    /// Show the latency of each stage of a write, for nodes with `timings = true` in `[metrics]`
     #[arg(long)]
     pub(super) timings: bool,
     /// Only check that the cluster and each shard keep their quorum without this node; the exit code is 0 if they do
@@ -228,7 +228,8 @@ pub(super) struct PutArgs {
 
 #[derive(Debug, Args)]
 pub(super) struct SessionArgs {
-    /// Do not open a session first: faster, but when the reply is lost, the outcome is unknown (exit code 5) instead of the write being repeated
+    /// Do not open a session. That is faster, but if the reply is lost, the write is not retried and its outcome is
+    /// unknown (exit code 5)
     #[arg(long)]
     pub(super) no_session: bool,
 }
@@ -246,7 +247,7 @@ pub(super) struct GetArgs {
 
 #[derive(Debug, Args)]
 pub(super) struct FreshnessArgs {
-    /// How fresh the answer must be
+    /// The consistency of the read
     #[arg(long, value_enum, default_value_t, value_name = "HOW")]
     pub(super) consistency: Freshness,
     /// Short for `--consistency stale`
@@ -259,7 +260,7 @@ pub(super) enum Freshness {
     /// Sees every write that was acknowledged before
     #[default]
     Linearizable,
-    /// The same, as far as clocks can be trusted: a leader with a lease asks nobody
+    /// The same, if clocks can be trusted: a leader with a lease contacts no other node
     Lease,
     /// What the first reachable node has, however old
     Stale,
@@ -273,7 +274,7 @@ pub(super) struct SnapshotArgs {
     /// How long to wait for each node, which writes its whole state: 90s, 500ms
     #[arg(long, value_name = "TIME", default_value = "3600s", value_parser = parse_duration)]
     pub(super) wait: Duration,
-    /// Also at a node that is removed or cut off, so that its data may be old
+    /// Accept a node that is removed or partitioned, whose data may be old
     #[arg(long)]
     pub(super) stale: bool,
     #[command(flatten)]
@@ -282,7 +283,7 @@ pub(super) struct SnapshotArgs {
 
 #[derive(Debug, Args)]
 pub(super) struct TransferArgs {
-    /// Id of the node that is to lead [default: the one that can take over soonest]
+    /// Id of the new leader [default: the one that can take over soonest]
     #[arg(long, value_name = "ID", value_parser = clap::value_parser!(u64).range(1..))]
     pub(super) to: Option<u64>,
     #[command(flatten)]
@@ -319,7 +320,7 @@ pub(super) struct CasArgs {
 
 #[derive(Debug, Args)]
 pub(super) struct ScanArgs {
-    /// First key [default: the first there is]
+    /// Start at this key [default: the lowest key]
     #[arg(allow_negative_numbers = true)]
     pub(super) start: Option<OsString>,
     /// End before this key
@@ -328,7 +329,7 @@ pub(super) struct ScanArgs {
     /// Only keys that begin with this
     #[arg(long, conflicts_with_all = ["start", "end"], allow_negative_numbers = true)]
     pub(super) prefix: Option<OsString>,
-    /// Most keys to list
+    /// The maximum number of keys to list
     #[arg(long, default_value_t = 100, value_parser = clap::value_parser!(u32).range(1..))]
     pub(super) limit: u32,
     #[command(flatten)]
