@@ -157,7 +157,7 @@ impl Trial<'_> {
             tokio::time::sleep(LOOK).await;
             let look = tokio::time::timeout(LOOK_WITHIN, self.arena.observer.status_of(self.follower)).await;
             match look {
-                Ok(Ok(status)) if status.not_ready.contains("member remove") => {
+                Ok(Ok(status)) if status.not_ready.contains("member replace") => {
                     ensure!(status.last_index == 0, "a node with an empty disk was refused, and got entries");
                     break;
                 }

@@ -42,6 +42,12 @@ pub mod names {
     pub const STORE_BYTES: &str = "store.size_bytes";
     /// The store's quota, if it has one.
     pub const STORE_QUOTA: &str = "store.quota_bytes";
+    /// The bytes of the store that count against that quota.
+    pub const STORE_QUOTA_USED: &str = "store.quota_used_bytes";
+    /// When the node last sent a whole backup, in seconds since 1970; 0 if it has not since its start.
+    pub const LAST_BACKUP: &str = "backup.finished";
+    /// The free inodes of the node's disk. Present only while they limit its free space.
+    pub const SCARCE_INODES: &str = "disk.scarce_inodes";
     /// 1 if the store keeps history, so that a delete alone frees no space.
     pub const HAS_HISTORY: &str = "history.on";
 

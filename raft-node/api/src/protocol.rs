@@ -265,7 +265,7 @@ pub struct NodeStatus {
     pub lags: BTreeMap<NodeId, Lag>,
     /// When it leads: the node to which it is transferring leadership.
     pub transferring_to: Option<NodeId>,
-    /// Why it cannot serve clients at present, in words; empty when it can.
+    /// Why it cannot serve clients at present, in words; empty when it can. A remedy or a further reason follows a semicolon.
     pub not_ready: String,
     /// Snapshots that are under way.
     pub snapshots: Vec<SnapshotTransfer>,
@@ -283,6 +283,12 @@ impl NodeStatus {
         self.role == "leader"
     }
 
+    /// [`not_ready`](Self::not_ready) in two parts: the first cause, and all that follows it.
+    #[doc(hidden)]
+    pub fn cause_and_remedy(&self) -> (&str, &str) {
+        self.not_ready.split_once("; ").unwrap_or((&self.not_ready, ""))
+    }
+
     /// Whether the node has a vote by a committed membership, with the data directory that it has now.
     pub fn has_vote(&self) -> bool {
         let own = self.members.get(&self.node).filter(|member| member.identity == self.identity);
@@ -293,7 +299,8 @@ impl NodeStatus {
 /// What a follower lacks of the leader's log: entries that are not known to be on its disk.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Lag {
-    /// Number of these entries.
+    /// Number of these entries. Only an upper bound while [`NodeStatus::followers`] has 0 for the follower, which has then
+    /// acknowledged nothing to this leader.
     pub entries: u64,
     /// Their size, in bytes; 0 if the leader cannot even guess.
     pub bytes: u64,

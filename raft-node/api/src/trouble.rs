@@ -143,26 +143,25 @@ impl Trouble {
     pub fn remedy(&self) -> &'static str {
         match self {
             Trouble::NoCopies => {
-                "Bring the shard back from a backup with `raft-node shards restore-shard`, or without its data with \
-                 `raft-node shards begin-empty`. A copy that a node has set aside may be newer: see \
-                 `raft-node shards recover --from-older-copy`."
+                "Run `raft-node shards restore-shard` with a backup, or `raft-node shards begin-empty` without. A copy \
+                 that was set aside may be newer: `raft-node shards recover --from-older-copy`."
             }
             Trouble::NoMajority { .. } => {
-                "Start those nodes, check the network, and see the troubles that those nodes list. Only if their copies are \
-                 lost for good, run `raft-node shards recover`, or `raft-node shards restore-shard` if no copy is left."
+                "Start those nodes, or check the network. Only if their copies are lost, run `raft-node shards recover`, \
+                 or `raft-node shards restore-shard` if none is left."
             }
             Trouble::NoMap => {
-                "Start a majority of all nodes, or check the network. If this node was removed, stop it. If most nodes are \
-                 lost for good, `raft-node shards backup --local` saves its copies."
+                "Start a majority of all nodes, or stop this one if it was removed. After quorum loss, \
+                 `raft-node shards backup --local` saves its copies."
             }
             Trouble::NoLeader => "See the troubles that the nodes with its other copies list.",
             Trouble::DamagedSnapshot(_) => {
-                "The copy writes a new snapshot by itself. Check the disk, and run `raft-node shards repair` for this node. If \
-                 the shard has no majority without this copy, run `raft-node shards move` instead."
+                "Check the disk, and run `raft-node shards repair` for this node, or `raft-node shards move` if the shard \
+                 has no quorum without it."
             }
             Trouble::Failed(_) => {
-                "Fix the cause. Then run `raft-node shards repair` for this node, which rebuilds the copy from the others. If \
-                 the shard has no majority without this copy, restart the node instead."
+                "Fix the cause. Then run `raft-node shards repair` for this node, or restart it if the shard has no \
+                 quorum without it."
             }
             Trouble::TooFewCopies { .. } => {
                 "Start the nodes that are down, and see the troubles that the others list. For a lost node, run \

@@ -107,6 +107,9 @@ impl Client {
             }
             (Failure::InDoubt(..), Some(why)) => return Error::OutcomeUnknown { why },
             (_, Some(doubt)) => return Error::OutcomeUnknown { why: format!("{doubt}; then: {why}") },
+            (Failure::NotSent(..), None) if self.inner.nodes.refuses_certificate(node) => {
+                return Error::CertificateRefused { why };
+            }
             (Failure::NotSent(..) | Failure::InDoubt(..), None) => Missing::Node,
             (Failure::NotLeader(..), None) if is_out_of_time => Missing::Leader,
             _ if is_out_of_time => Missing::Answer,

@@ -47,7 +47,8 @@ impl Client {
             tokio::spawn(async move {
                 // Without an answer, the error has what the request itself has found.
                 if let Ok(Ok(status)) = tokio::time::timeout(LEAD, client.status(node)).await {
-                    client.inner.conditions.answers.lock().insert(node, (Instant::now(), status.not_ready));
+                    let (cause, _) = status.cause_and_remedy();
+                    client.inner.conditions.answers.lock().insert(node, (Instant::now(), cause.to_owned()));
                 }
             });
         }
@@ -55,7 +56,7 @@ impl Client {
 }
 
 impl Conditions {
-    /// Adds to the error of a request what the nodes in it have said of themselves.
+    /// Puts what the nodes have said of themselves into the error of a request. That is the cause of their answers.
     pub(crate) fn explain(&self, mut error: Error) -> Error {
         let answers = self.answers.lock();
         let known = answers.iter().filter(|(_, (at, condition))| at.elapsed() < VALID_FOR && !condition.is_empty());
@@ -63,7 +64,7 @@ impl Conditions {
             match &mut error {
                 Error::Timeout { nodes, .. } => {
                     if let Some(complaint) = nodes.0.get_mut(node) {
-                        *complaint = format!("{complaint} ({condition})");
+                        complaint.clone_from(condition);
                     }
                 }
                 Error::OutcomeUnknown { why } => *why = format!("{why} (node {node}: {condition})"),

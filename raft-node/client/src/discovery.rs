@@ -40,7 +40,7 @@ impl From<DialError> for NotFound {
     fn from(error: DialError) -> Self {
         match error {
             DialError::Timeout { .. } | DialError::Handshake { source: ConnectionError::TimedOut, .. } => {
-                NotFound::passing("it does not answer (is it running, and is UDP or TCP let through?)".to_owned())
+                NotFound::passing("it does not answer (not running, or behind a firewall?)".to_owned())
             }
             DialError::Handshake { source, .. } => {
                 let is_final = matches!(&source, ConnectionError::TransportError(error)
@@ -119,7 +119,10 @@ impl Client {
         let mut failure = NotFound::passing("it has not answered in time".to_owned());
         let once = async || {
             let node = self.identify(address, cluster).await?;
-            let status = self.status(node).await.map_err(|error| NotFound::passing(error.to_string()))?;
+            let status = self.status(node).await.map_err(|error| match error {
+                Error::CertificateRefused { why } => NotFound { why, is_final: true },
+                other => NotFound::passing(other.to_string()),
+            })?;
             self.learn_from(&status);
             self.inner.contact.begin(node);
             Ok(())

@@ -64,6 +64,14 @@ pub enum Error {
     /// The node answered with something that this version does not understand, or with more than 64 MiB. A write may have taken effect.
     #[error("the node's answer makes no sense: {0}")]
     BadAnswer(String),
+    /// The nodes refuse the client's certificate, as a rule because it is revoked. Nothing happened. If all nodes refuse it,
+    /// the request ends at once.
+    #[error("the cluster refuses this client ({why})\nissue a new certificate with `raft-node cert client`")]
+    #[non_exhaustive]
+    CertificateRefused {
+        /// What a node has said.
+        why: String,
+    },
     /// The client was given settings with which it cannot work.
     #[error("{0}")]
     Config(String),
@@ -116,9 +124,9 @@ impl fmt::Display for Missing {
             Missing::Room { retry_after } => {
                 return write!(f, "the cluster had too much in progress (retry in {} ms)", retry_after.as_millis());
             }
-            Missing::Nodes => "no node could be reached",
-            Missing::Leader => "no leader was found (is there a majority of nodes?)",
-            Missing::Answer => "no answer came (is there a majority of nodes?)",
+            Missing::Nodes => "no node accepted a connection",
+            Missing::Leader => "no leader was found",
+            Missing::Answer => "no answer came",
             Missing::Group => "no node was found that has the group",
             Missing::Node => "the node did not answer",
         })
@@ -152,7 +160,7 @@ mod tests {
         let error = Error::Timeout { waited: Duration::from_millis(1500), reason: Missing::Leader, nodes };
         assert_eq!(
             error.to_string(),
-            "no leader was found (is there a majority of nodes?) within 1.5 s, nothing was done; \
+            "no leader was found within 1.5 s, nothing was done; \
              node 1: does not lead; node 2: unreachable"
         );
     }

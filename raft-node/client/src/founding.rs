@@ -207,9 +207,9 @@ impl Client {
         self.inner.nodes.doubt(node);
         let found = match other.id {
             NO_ID => "belongs to no cluster".to_owned(),
-            id => format!("belongs to a separate cluster, with the founding id {id:016x}"),
+            id => format!("belongs to a separate cluster, with the cluster UUID {id:016x}"),
         };
-        Err(format!("{found}, and this client stays with the cluster that has the founding id {:016x}", own.id))
+        Err(format!("{found}, and this client stays with the cluster UUID {:016x}", own.id))
     }
 
     /// Goes over from the cluster `own` to its successor `next`, which has answered as `node`. But a copy that was restored

@@ -132,6 +132,8 @@ impl Nodes {
     /// Makes new connections through `endpoint`. The open ones stay.
     pub(crate) fn dial_through(&self, endpoint: ClientEndpoint) {
         *self.connector.endpoint.lock() = endpoint;
+        // Its certificate may be another one than that which a node has refused.
+        self.lock().values().for_each(|slot| slot.failures().forget_refused_certificate());
     }
 
     /// The same nodes at the same addresses, to be connected anew through `endpoint`.
@@ -225,6 +227,11 @@ impl Nodes {
         let Some(slot) = self.lock().get(&node).cloned() else { return false };
         let places = slot.places().in_order();
         slot.failures().refusal(&places).is_some_and(|cause| cause.lacks_protocol)
+    }
+
+    /// Whether the node has refused this end's certificate at the last attempt to connect.
+    pub(crate) fn refuses_certificate(&self, node: NodeId) -> bool {
+        self.lock().get(&node).is_some_and(|slot| slot.failures().is_certificate_refused())
     }
 
     /// Whether one of the node's host names is being looked up.
@@ -408,16 +415,12 @@ impl Connector {
         });
         let dial = async {
             let (address, connection) = race(dials).await.map_err(Unreachable::everywhere)?;
-            Ok((
-                address,
-                Link::open(node, connection, self.silence, self.max_response_bytes)
-                    .await
-                    .map_err(Unreachable::refusal)?,
-            ))
+            let link = Link::open(node, connection.clone(), self.silence, self.max_response_bytes).await;
+            Ok((address, link.map_err(|why| Unreachable::without_stream(&connection, why))?))
         };
         match tokio::time::timeout(timeout, dial).await {
             Ok(outcome) => outcome,
-            Err(_) => Err(format!("{name} does not answer (is it running, and is UDP or TCP let through?)").into()),
+            Err(_) => Err(format!("{name} does not answer").into()),
         }
     }
 }

@@ -82,6 +82,8 @@ pub(crate) struct Search {
     saw_node: bool,
     /// The nodes that have said that they do not have the group.
     without_group: BTreeSet<NodeId>,
+    /// The nodes that have refused the client's certificate.
+    refusing: BTreeSet<NodeId>,
     /// Whether a node was connected, although it did not answer.
     saw_connection: bool,
     /// How often a node said that it does not lead, and knows nobody who does.
@@ -118,6 +120,7 @@ impl Search {
             saw_leader: false,
             saw_node: false,
             without_group: BTreeSet::new(),
+            refusing: BTreeSet::new(),
             saw_connection: false,
             denials: BTreeMap::new(),
             named: None,
@@ -179,6 +182,11 @@ impl Search {
         if !(is_silent && was_reached && self.span.is_over() && self.nodes.0.contains_key(&node)) {
             self.nodes.0.insert(node, client.complaint(failure));
         }
+        if matches!(failure, Failure::NotSent(..)) && client.inner.nodes.refuses_certificate(node) {
+            self.refusing.insert(node);
+        } else {
+            self.refusing.remove(&node);
+        }
         match failure {
             Failure::NotSent(..) | Failure::InDoubt(..) => self.failed(client, node),
             Failure::NotLeader(_, Some((leader, address))) if *leader != node => {
@@ -236,6 +244,7 @@ impl Search {
             Failure::NoGroup(_) if !self.saw_node && self.without_group.len() >= client.inner.nodes.count() => {
                 self.span.left().min(TIME_TO_APPEAR.saturating_sub(self.span.start.elapsed()))
             }
+            Failure::NotSent(..) if self.refusing.len() >= client.inner.nodes.count().max(1) => Duration::ZERO,
             _ => self.span.left(),
         }
     }
@@ -287,6 +296,12 @@ impl Search {
     pub(crate) fn give_up(self) -> Error {
         if let Some(why) = self.retries.doubt() {
             return Error::OutcomeUnknown { why: why.to_owned() };
+        }
+        if let Some(why) = self.refusing.first().and_then(|node| self.nodes.0.get(node))
+            && !self.saw_node
+            && !self.saw_connection
+        {
+            return Error::CertificateRefused { why: why.clone() };
         }
         let reason = if let Some(retry_after) = self.busy {
             Missing::Room { retry_after }

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use quinn::{ConnectionError, TransportErrorCode};
-use raft_net::DialError;
+use quinn::{Connection, ConnectionError, TransportErrorCode};
+use raft_net::{CloseCode, DialError};
 use tokio::time::Instant;
 
 /// How long the error of a failed attempt to connect is also returned to new requests, instead of another attempt.
@@ -24,11 +24,25 @@ pub(crate) struct Unreachable {
     pub(crate) is_refusal: bool,
     /// The other end does not speak the protocol.
     pub(crate) lacks_protocol: bool,
+    /// The other end has verified this end's certificate, and refuses it, as it does with one that is revoked.
+    pub(crate) refuses_certificate: bool,
 }
 
 impl Unreachable {
     pub(crate) fn refusal(why: String) -> Self {
-        Unreachable { why, is_refusal: true, lacks_protocol: false }
+        Unreachable { why, is_refusal: true, lacks_protocol: false, refuses_certificate: false }
+    }
+
+    /// For a `connection` that has ended after its handshake, before it gave a stream.
+    pub(crate) fn without_stream(connection: &Connection, why: String) -> Self {
+        match connection.close_reason() {
+            Some(ConnectionError::ApplicationClosed(close))
+                if close.error_code == (CloseCode::Unnamed as u8).into() =>
+            {
+                Unreachable { refuses_certificate: true, ..Unreachable::refusal(why) }
+            }
+            _ => Unreachable::refusal(why),
+        }
     }
 
     /// The causes at all addresses of a node as one. If one of them is silent, the node may come back there.
@@ -36,13 +50,13 @@ impl Unreachable {
         let is_refusal = causes.iter().all(|cause| cause.is_refusal);
         let lacks_protocol = causes.iter().any(|cause| cause.lacks_protocol);
         let why = causes.into_iter().map(|cause| cause.why).collect::<Vec<_>>().join("; ");
-        Unreachable { why, is_refusal, lacks_protocol }
+        Unreachable { why, is_refusal, lacks_protocol, refuses_certificate: false }
     }
 }
 
 impl From<String> for Unreachable {
     fn from(why: String) -> Self {
-        Unreachable { why, is_refusal: false, lacks_protocol: false }
+        Unreachable { why, is_refusal: false, lacks_protocol: false, refuses_certificate: false }
     }
 }
 
@@ -54,7 +68,7 @@ impl From<DialError> for Unreachable {
         };
         let lacks_protocol = matches!(&error, DialError::Handshake { source: ConnectionError::ConnectionClosed(close), .. }
             if close.error_code == TransportErrorCode::crypto(NO_APPLICATION_PROTOCOL));
-        Unreachable { why: error.to_string(), is_refusal, lacks_protocol }
+        Unreachable { why: error.to_string(), is_refusal, lacks_protocol, refuses_certificate: false }
     }
 }
 
@@ -90,6 +104,16 @@ impl FailedDials {
     pub(crate) fn standing(&self, places: &[String], asked: Instant, now: Instant) -> Option<&Unreachable> {
         let (failure, until) = self.last.as_ref()?;
         ((failure.ended >= asked || now < *until) && failure.places == places).then_some(&failure.cause)
+    }
+
+    pub(crate) fn is_certificate_refused(&self) -> bool {
+        self.last.as_ref().is_some_and(|(failure, _)| failure.cause.refuses_certificate)
+    }
+
+    pub(crate) fn forget_refused_certificate(&mut self) {
+        if self.is_certificate_refused() {
+            *self = FailedDials::default();
+        }
     }
 
     /// The last refusal at `places`, if it is too early to try again.

@@ -82,7 +82,7 @@ pub use workers::data_dir::prepare_data_dir;
 
 // For the crates that build on this one.
 #[doc(hidden)]
-pub use base::advice::Advice;
+pub use base::advice::{Advice, has_data_to_recover};
 #[doc(hidden)]
 pub use base::defaults::{INFLIGHT_BYTES, suited};
 #[doc(hidden)]

@@ -113,7 +113,7 @@ pub(super) fn client_config_of(args: &ClientArgs, file: ClientFile) -> Result<Cl
     let name = tls.name();
     if name.cluster != file.cluster || !matches!(name.identity, PeerIdentity::Client { .. }) {
         bail!(
-            "{}: the certificate {} is for {name}, not for a client of cluster `{}`; `raft-node cert client` makes one",
+            "{}: the certificate {} is for {name}, not for a client of cluster `{}`\n`raft-node cert client` makes one",
             args.config.as_deref().unwrap_or("RAFT_CLIENT_TLS_CERT".as_ref()).display(),
             file.tls.cert.display(),
             file.cluster
@@ -132,6 +132,7 @@ pub(super) fn client_config_of(args: &ClientArgs, file: ClientFile) -> Result<Cl
 pub(super) fn reason(id: NodeId, error: &client::Error) -> String {
     match error {
         client::Error::Timeout { nodes, .. } => nodes.0.get(&id).cloned().unwrap_or_else(|| error.to_string()),
+        client::Error::CertificateRefused { why, .. } => why.clone(),
         other => other.to_string(),
     }
 }

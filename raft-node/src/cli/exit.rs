@@ -66,13 +66,16 @@ pub(super) fn report(outcome: Result<Done, anyhow::Error>, json: bool, if_damage
     }
 }
 
-/// The `message` of a timeout ends with what each node has said, which is too long for one line.
+/// The `message` of a timeout ends with what each node has said, which is too long for one line. Nodes that have said the
+/// same share a line.
 fn with_a_line_for_each_node(error: &anyhow::Error, message: &str) -> String {
     let Some(client::Error::Timeout { nodes, .. }) = error.downcast_ref() else { return message.to_owned() };
-    let Some(start) = message.strip_suffix(&format!("; {nodes}")).filter(|_| nodes.0.len() > 1) else {
+    let (causes, remedy) = message.split_once('\n').unwrap_or((message, "see `raft-node status`"));
+    let Some(start) = causes.strip_suffix(&format!("; {nodes}")).filter(|_| !nodes.0.is_empty()) else {
         return message.to_owned();
     };
-    nodes.0.iter().fold(start.to_owned(), |text, (node, said)| format!("{text}\nnode {node}: {said}"))
+    let said = output::by_node(nodes.0.iter().map(|(node, said)| (*node, said.as_str())));
+    format!("{start}\n{said}\n{remedy}")
 }
 
 fn exit_code(error: &anyhow::Error) -> u8 {
@@ -94,10 +97,12 @@ mod tests {
 
     #[test]
     fn a_timeout_has_a_line_for_each_node() {
-        let nodes = client::Complaints([(1.into(), "is down".into()), (2.into(), "a; b".into())].into());
+        let nodes = client::Complaints(
+            [(1.into(), "is down".into()), (2.into(), "a; b".into()), (3.into(), "is down".into())].into(),
+        );
         let error = client::Error::Timeout { waited: Duration::ZERO, reason: client::Missing::Leader, nodes }.into();
         let text = with_a_line_for_each_node(&error, &told(&error));
-        assert!(text.ends_with("nothing was done\nnode 1: is down\nnode 2: a; b"), "{text}");
+        assert!(text.ends_with("nothing was done\nnode 1, 3: is down\nnode 2: a; b\nsee `raft-node status`"), "{text}");
     }
 
     #[test]

@@ -15,8 +15,10 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result};
 use data_encoding::BASE64;
+use raft_core::NodeId;
 use raft_node::client::Page;
 use raft_node_cluster::monitoring::text::{escape, is_control, one_line};
+use raft_node_runtime::cluster::verify::list;
 use serde_json::{Map, Value};
 use unicode_width::UnicodeWidthStr as _;
 
@@ -67,6 +69,18 @@ pub(super) fn notice(args: &ClientArgs, kind: &str, text: &str) {
 /// A message with its kind before it. Further lines are indented, so that none passes for a message of its own.
 pub(super) fn labelled(kind: &str, text: &str) -> String {
     format!("{kind}: {}", lines(text.as_bytes()).replace('\n', "\n  "))
+}
+
+/// A line for each text, after the nodes that have it.
+pub(super) fn by_node<'a>(texts: impl IntoIterator<Item = (NodeId, &'a str)>) -> String {
+    let mut lines: Vec<(Vec<NodeId>, &str)> = Vec::new();
+    for (node, text) in texts {
+        match lines.iter_mut().find(|(_, known)| *known == text) {
+            Some((nodes, _)) => nodes.push(node),
+            None => lines.push((vec![node], text)),
+        }
+    }
+    lines.iter().map(|(nodes, text)| format!("node {}: {text}", list(nodes))).collect::<Vec<_>>().join("\n")
 }
 
 /// Prints a line for people.

@@ -87,11 +87,11 @@ fn report(config: &NodeConfig) -> Result<Done> {
     let start = match outcome {
         Outcome::Bootstrap { .. } => {
             let ids: Vec<_> = config.peers.keys().map(ToString::to_string).collect();
-            format!("begin a cluster with the voters {}", ids.join(", "))
+            format!("bootstrap a cluster with the voters {}", ids.join(", "))
         }
         Outcome::Join => "wait to be added to a cluster (`raft-node new-cluster` bootstraps one)".to_owned(),
         Outcome::Refuse(_) => "repair itself or exit, because a fault is on record there".to_owned(),
-        _ => "go on with the data that it has".to_owned(),
+        _ => "continue with the data that it has".to_owned(),
     };
     output::text(&format!(
         "The configuration is valid. Node {id} of `{cluster}` would listen on {listen}, use {dir}, and {start}."

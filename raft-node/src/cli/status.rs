@@ -12,7 +12,7 @@ use raft_core::NodeId;
 use raft_node::Stage;
 use raft_node::client::protocol::{NodeStatus, SnapshotTransfer};
 use raft_node_api::facts::names::{STORE_BYTES, STORE_KEYS};
-use raft_node_cluster::monitoring::text::{lacks, size};
+use raft_node_cluster::monitoring::text::{self, size};
 use serde_json::{Value, json};
 
 use self::problems::Problems;
@@ -100,7 +100,11 @@ fn as_table(answers: &Answers) -> String {
             }
         });
     }
-    output::aligned(&rows)
+    // Below the table, where they do not widen it.
+    let remedies = answers.iter().filter_map(|(id, answer)| Some((*id, answer.as_ref().ok()?.cause_and_remedy().1)));
+    let remedies = output::by_node(remedies.filter(|(_, remedy)| !remedy.is_empty()));
+    let table = output::aligned(&rows);
+    if remedies.is_empty() { table } else { format!("{table}\n{remedies}\n") }
 }
 
 /// A counter of bytes, as one word.
@@ -153,7 +157,7 @@ fn timings_table(answers: &Answers) -> String {
 
 /// The last column: why the node is not ready, whether its CRL is outdated, what its followers lack if it leads, and the progress of snapshots.
 fn note(status: &NodeStatus, all: &Answers) -> String {
-    let not_ready = (!status.not_ready.is_empty()).then(|| format!("not ready: {}", status.not_ready));
+    let not_ready = (!status.not_ready.is_empty()).then(|| format!("not ready: {}", status.cause_and_remedy().0));
     // If the node is not ready, `not_ready` names a refusal that is the cause.
     let refusals = status.refusals.iter().filter(|_| status.not_ready.is_empty());
     let refusals = refusals.map(|(id, reason)| format!("refused by node {id}: {reason}"));
@@ -164,7 +168,7 @@ fn note(status: &NodeStatus, all: &Answers) -> String {
             None if waits => " and waits for a snapshot".to_owned(),
             None => String::new(),
         };
-        format!("node {id} {}{waits}", lacks(lag))
+        format!("node {id} {}{waits}", text::lag(status, *id))
     });
     let transfers = status.snapshots.iter().map(|transfer| {
         let SnapshotTransfer { peer, outgoing, bytes, total } = *transfer;
@@ -238,12 +242,24 @@ mod tests {
     fn the_table_has_a_line_for_each_node() {
         let expected = "\
 NODE  ROLE         TERM  LEADER  START  COMMIT  APPLIED  DURABLE  LAST  FREE   KEYS  SIZE   CRL  VERSION  NOTE
-1     leader       3     1       100    120     119      121      121   80GiB  7     64MiB  -    0.1.0    not ready: it hands over, node 2 lacks 4 entries (512 B), \
-node 3 not heard for 4.3 s and lacks 9000 entries (about 32 MiB), node 4 lacks 121 entries and did not get a snapshot: 11 MiB are free: too few for 31 MiB, node 5 has everything, \
+1     leader       3     1       100    120     119      121      121   80GiB  7     64MiB  -    0.1.0    not ready: it hands over, node 2 is behind by 4 entries (512 B), \
+node 3 not heard for 4.3 s and is behind by 9000 entries (about 32 MiB), node 4 is behind by 121 entries and did not get a snapshot: 11 MiB are free: too few for 31 MiB, node 5 is up to date, \
 snapshot to node 3: 25 % of 20 MiB
 2     unreachable                                                                                         no answer
 ";
         assert_eq!(as_table(&answers()), expected);
+    }
+
+    #[test]
+    fn a_remedy_stands_below_the_table() {
+        let mut answers = answers();
+        let Some(Ok(status)) = answers.get_mut(&NodeId(1)) else { panic!("it answers") };
+        status.not_ready = "no quorum; start the others".into();
+        let table = as_table(&answers);
+        assert!(
+            table.contains("not ready: no quorum, ") && table.ends_with("\n\nnode 1: start the others\n"),
+            "{table}"
+        );
     }
 
     #[test]
@@ -262,7 +278,7 @@ snapshot to node 3: 25 % of 20 MiB
         let note = |status: &NodeStatus| note(status, &Answers::new());
         assert!(!note(status).contains("refused by"), "{}", note(status));
         status.not_ready.clear();
-        assert!(note(status).starts_with("refused by node 3: who are you, node 2 lacks"), "{}", note(status));
+        assert!(note(status).starts_with("refused by node 3: who are you, node 2 is behind"), "{}", note(status));
     }
 
     #[test]

@@ -26,30 +26,38 @@ impl Advice for Native {
     }
 
     fn join(&self, id: NodeId) -> String {
-        format!("move its data directory aside, start it with --join, then {}", self.add_member(&id))
+        format!("move its data directory aside, start it, and run {}", self.add_member(&id))
     }
 
     fn remove_member(&self, id: NodeId) -> String {
         format!("`raft-node member remove {id}`")
     }
 
+    fn replace(&self, id: NodeId) -> String {
+        format!("move its data directory aside, {}", self.fill_empty(id))
+    }
+
+    fn take_over(&self, id: NodeId) -> String {
+        format!("run `raft-node member replace {id}`")
+    }
+
     fn if_disk_is_lost(&self, id: NodeId) -> String {
-        format!("If its disk is lost, give it a new one and run `raft-node member replace {id}`.")
+        format!("If its disk is lost, give it a new one and {}.", self.take_over(id))
     }
 
     fn fill_empty(&self, id: NodeId) -> String {
-        format!("start it, and run `raft-node member replace {id}`")
+        format!("start it, and {}", self.take_over(id))
     }
 
     fn ask_for_cluster(&self) -> &'static str {
-        "run `raft-node new-cluster --without ID` with an administrator's client file"
+        "run `raft-node new-cluster --without ID`"
     }
 
     /// Joining is the default here, so the operator may have meant to begin a cluster.
     fn awaits_cluster(&self, id: NodeId) -> String {
         format!(
-            "it belongs to no cluster yet: {} adds it to one (or is its disk not mounted?). To bootstrap a new cluster \
-             with its `[peers]`, run `raft-node new-cluster` with an administrator's client file",
+            "it belongs to no cluster yet (disk not mounted?); add it with {}, or bootstrap a new cluster with \
+             `raft-node new-cluster`",
             self.add_member(&id)
         )
     }
@@ -99,8 +107,7 @@ impl Advice for AsEtcd {
     }
 
     fn join(&self, _id: NodeId) -> String {
-        "move its data directory aside, run `etcdctl member add`, and start it with the flags that this prints"
-            .to_owned()
+        "move its data directory aside, and run `etcdctl member add`".to_owned()
     }
 
     fn remove_member(&self, id: NodeId) -> String {
@@ -128,7 +135,7 @@ impl Advice for AsEtcd {
     }
 
     fn renew_certificate(&self, _id: NodeId) -> String {
-        "Have its authority issue a new one, and replace its two files. It needs no restart.".to_owned()
+        "Have its CA issue a new one, and replace its two files. It needs no restart.".to_owned()
     }
 }
 
@@ -157,6 +164,10 @@ mod tests {
             assert!(all.contains("move its data directory aside") && !all.contains("empty"), "{all}");
         }
         assert_eq!(AS_ETCD.remove_member(id), "`etcdctl member remove 1a`");
+        for remedy in [NATIVE.replace(id), NATIVE.take_over(id), NATIVE.if_disk_is_lost(id), NATIVE.fill_empty(id)] {
+            assert!(remedy.contains("`raft-node member replace 26`") && !remedy.contains("member remove"), "{remedy}");
+        }
+        assert!(![NATIVE.join(id), NATIVE.replace(id), NATIVE.awaits_cluster(id)].concat().contains("--join"));
         assert!(NATIVE.awaits_cluster(id).contains("`raft-node new-cluster"));
         assert!(NATIVE.renew_certificate(id).contains("--id 26"));
         assert!(NATIVE.renew_port_certificate(id).contains("cert etcd"));

@@ -11,7 +11,7 @@ use prometheus_client::registry::Registry;
 use raft_core::Status;
 use raft_net::tcp::ServerIdentity;
 use raft_node::{Checks, Raft};
-use raft_node_api::facts::names::{HAS_HISTORY, ONLY_HTTPS, STORE_BYTES, STORE_KEYS};
+use raft_node_api::facts::names::{HAS_HISTORY, LAST_BACKUP, ONLY_HTTPS, STORE_BYTES, STORE_KEYS};
 use raft_node_cluster::monitoring::Application;
 use raft_node_kv::commands::Phase;
 use raft_node_kv::service::{ALARM, KvService};
@@ -31,6 +31,15 @@ pub(super) struct KvApplication {
     pub(super) has_only_https_peers: AtomicBool,
     pub(super) kv_service: Arc<KvService>,
     pub(super) comparison: StoreComparison,
+}
+
+impl KvApplication {
+    /// See [`LAST_BACKUP`].
+    fn last_backup(&self) -> u64 {
+        let since_1970 =
+            self.kv_service.last_backup().and_then(|time| time.duration_since(SystemTime::UNIX_EPOCH).ok());
+        since_1970.unwrap_or_default().as_secs()
+    }
 }
 
 impl Application for KvApplication {
@@ -63,7 +72,7 @@ impl Application for KvApplication {
         if let Some(why) = expired.map(|error| error.to_string()).or_else(|| self.port_metrics.as_ref()?.obstacle()) {
             return Some(format!("no client can connect to its etcd port: {why}"));
         }
-        let why = "etcd's clients refuse its etcd port: the authority of that port's certificate has expired";
+        let why = "etcd's clients refuse its etcd port: the CA of that port's certificate has expired";
         (self.authority_valid_until()? < time).then(|| why.to_owned())
     }
 
@@ -78,6 +87,7 @@ impl Application for KvApplication {
     fn counters(&self) -> Vec<(&'static str, u64)> {
         let mut counters = self.comparison.counters();
         counters.push((STORE_BYTES, self.kv_service.store().size()));
+        counters.push((LAST_BACKUP, self.last_backup()));
         counters.extend(self.kv_service.key_count().map(|keys| (STORE_KEYS, keys)));
         if let Some(certificate) = &self.port_certificate {
             let expires = certificate.borrow().valid_until().duration_since(SystemTime::UNIX_EPOCH);
@@ -112,9 +122,7 @@ impl Application for KvApplication {
 
     fn register(&self, registry: &mut Registry) {
         self.port_metrics.iter().for_each(|api| api.register(registry));
-        let backup = self.kv_service.last_backup();
-        let seconds =
-            backup.and_then(|time| time.duration_since(SystemTime::UNIX_EPOCH).ok()).unwrap_or_default().as_secs();
+        let seconds = self.last_backup();
         let help = "When the node last sent a whole backup; 0 if it has not since its start";
         registry.register("backup_timestamp_seconds", help, ConstGauge::new(seconds.cast_signed()));
         let now = self.kv_service.progress();

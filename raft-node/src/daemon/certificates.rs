@@ -54,9 +54,8 @@ pub(super) fn lacks_host(certificate: &ServerIdentity, url: &str) -> Option<Stri
     let host = host_of(url);
     (!certificate.names(host)).then(|| {
         format!(
-            "{OF_PORT} lacks {host} as a subject alternative name, so most clients will refuse it at {url}. If that is \
-             the URL of another node, correct `etcd.advertise`. Otherwise `raft-node cert etcd --host {host}` makes \
-             a certificate that has it"
+            "{OF_PORT} lacks {host} as a subject alternative name, so clients will refuse it; correct `etcd.advertise`, \
+             or run `raft-node cert etcd --host {host}`"
         )
     })
 }

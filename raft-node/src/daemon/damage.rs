@@ -24,9 +24,7 @@ pub(super) async fn watch(raft: &Raft, store: &KvMonitor, data_dir: &Path) -> an
 pub(super) fn check(raft: &Raft, store: &KvMonitor, data_dir: &Path) -> anyhow::Result<()> {
     store.check()?;
     let Some(cause) = raft.metrics().snapshots.damage() else { return Ok(()) };
-    let cause = format!(
-        "{cause}; store and log were not found damaged, so if you trust the disk, delete DAMAGED in the data directory"
-    );
+    let cause = format!("{cause}; if you trust the disk, delete DAMAGED");
     Damage::record(data_dir, &cause);
     Err(Damaged(cause).into())
 }

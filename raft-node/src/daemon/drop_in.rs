@@ -30,6 +30,9 @@ const ASK_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long a node without data is refused before it ends. A peer that is behind may refuse one that was added again.
 const REFUSED_FOR: Duration = Duration::from_secs(5);
 
+/// How a member returns with a new data directory.
+const REPLACE: &str = "move its data aside, then run `etcdctl member remove` and `member add`";
+
 /// Lines of etcd's log that wrappers wait for. The first is true here too. The others stand beside our own message.
 const READY: &str = "ready to serve client requests";
 const ACCEPTED: &str = "established TCP streaming connection with remote peer";
@@ -68,9 +71,9 @@ impl InPlaceOfEtcd {
         Arc::new(move |caller| {
             last.send_replace(Some(caller.clone()));
             let why = if founders(&caller.cluster) == own {
-                "they have begun with different data or tokens. Founders must all restore the same snapshot, or none"
+                "they were bootstrapped with different data or tokens; initial members must all restore the same snapshot, or none"
             } else {
-                "they were founded with different members in --initial-cluster"
+                "they were bootstrapped with different members in --initial-cluster"
             };
             why.to_owned()
         })
@@ -119,7 +122,8 @@ impl InPlaceOfEtcd {
                 refused_since = None;
             } else if let Some(why) = why_refused(raft, &own) {
                 if refused_since.get_or_insert_with(Instant::now).elapsed() >= REFUSED_FOR {
-                    bail!("{why}. To begin anew or to restore all members, stop all of them first");
+                    tracing::warn!("to bootstrap anew or to restore all members, stop all of them first");
+                    bail!(why);
                 }
             } else {
                 refused_since = None;
@@ -129,7 +133,7 @@ impl InPlaceOfEtcd {
                     let again = AS_ETCD.join(own.id);
                     tracing::warn!(
                         etcd_msg = REMOVED,
-                        "this member has been removed, and ends; to add it again, {again}"
+                        "this member has been removed, and exits; to add it again, {again}"
                     );
                     return Ok(());
                 }
@@ -188,23 +192,24 @@ async fn status_of_leader(
 /// Why this node cannot be a member with the data directory that it has, and what to do.
 fn why_refused(raft: &Raft, own: &Status) -> Option<String> {
     let standing = raft.standing().borrow().clone();
-    let (member, replace) = (own.id.0, AS_ETCD.replace(own.id));
+    let member = own.id.0;
     if exit::is_shut_out(own, &standing) {
         return Some(format!(
-            "member {member:x} has already been bootstrapped: the others know it with another data directory (is its \
-             disk mounted?). If that is lost, run {replace}"
+            "member {member:x} has already been bootstrapped with another data directory (disk not mounted?)\n\
+             if that is lost, {REPLACE}"
         ));
     }
     let peer = standing.kept_out_by?;
     if own.membership.members().len() == 1 {
-        return Some(format!("member {member:x} has already been bootstrapped: {}", AS_ETCD.is_sought(own.id, peer)));
+        return Some(format!(
+            "member {member:x} has already been bootstrapped in the cluster of {}\nstop that cluster, or {REPLACE}",
+            AS_ETCD.name(peer)
+        ));
     }
     let address = raft.addresses().borrow().get(&peer)?.clone();
     Some(format!(
-        "member {member:x} has no data, and begins no cluster: the cluster at {address} has already been bootstrapped, \
-         and does not admit it (is its disk mounted?). To join that cluster, run `etcdctl member remove` if it lists this \
-         member, {}",
-        AS_ETCD.join(own.id)
+        "the cluster at {address} has already been bootstrapped, and does not admit this empty member (disk not \
+         mounted?)\nto join it, {REPLACE}"
     ))
 }
 

@@ -11,7 +11,7 @@ use raft_net::renewal::Renewal;
 use raft_node::config::NodeConfig;
 use raft_node::kv::{KvIdentity, KvStore};
 use raft_node::{Damage, Fatal, Node};
-use raft_node_cluster::monitoring::Monitoring;
+use raft_node_cluster::monitoring::{Health, Monitoring};
 use raft_node_kv::commands::Phase;
 use raft_node_kv::service::{KvService, Rules};
 use raft_node_runtime::NodeSettings;
@@ -77,7 +77,7 @@ fn listens_on_tcp(config: &NodeConfig) -> Result<bool> {
     let Some(address) = taken.filter(|_| config.tcp) else { return Ok(config.tcp) };
     anyhow::ensure!(
         config.drop_in.is_some(),
-        "`node.tcp` needs TCP {address}, but `etcd.listen` has that port: give one of the two another"
+        "`node.tcp` needs TCP {address}, but `etcd.listen` has that port\ngive one of the two another"
     );
     tracing::warn!(%address, "clients have this TCP port, so peers reach this member over UDP only");
     Ok(false)
@@ -105,7 +105,7 @@ async fn serve(config: &NodeConfig, parts: Parts<'_>, Signals { mut stop, reload
         // Reading a large log or restoring a snapshot can take minutes. No request has been answered yet, so the node
         // need not be stopped in an orderly way.
         _ = &mut stop => {
-            tracing::info!("stopped before it was ready");
+            tracing::info!("stopped during its start");
             return Ok(End::Stopped);
         }
     };
@@ -114,9 +114,14 @@ async fn serve(config: &NodeConfig, parts: Parts<'_>, Signals { mut stop, reload
     services.start(kv_service.clone(), monitoring.findings().clone(), repair.clone());
     node.spawn(secret_peers::follow(config.clone(), application.clone(), certificates.sender()));
     services.keep_certificates(&node, certificates, reload);
-    // In etcd mode, `in_place` notifies systemd when the member serves, as etcd does.
+    // In etcd mode, `in_place` notifies systemd and the log when the member serves, as etcd does.
     if config.drop_in.is_none() {
         node.spawn(systemd::notify_ready());
+        let health = Health::new(raft.clone(), monitoring.findings().clone());
+        node.spawn(async move {
+            health.until_ready().await;
+            tracing::info!("ready to serve clients");
+        });
     }
     let bootstrap = config.bootstrap();
     let mut end = End::Stopped;
@@ -215,7 +220,7 @@ async fn launch(
         raft.stopped().await.context("the node has stopped")?;
         return Err(error.into());
     }
-    tracing::info!(%address, node = %id, cluster = config.cluster, version = env!("CARGO_PKG_VERSION"), "ready");
+    tracing::info!(%address, node = %id, cluster = config.cluster, version = env!("CARGO_PKG_VERSION"), "node started");
     if raft.status().await.is_ok_and(|status| status.membership.members().is_empty()) {
         tracing::info!("{}", advice::of(config).awaits_cluster(id));
     }

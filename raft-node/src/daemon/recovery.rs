@@ -26,11 +26,11 @@ pub(crate) fn recover(
     surveyor(config, assumes_lost).check_recovery(node.status(), node.cluster_id())?;
     let mut store = match node.recover(commands, raise) {
         Err(error @ StartError::Storage(_)) => {
-            return Err(error).context("it is not known whether that was written: look again");
+            return Err(error).context("it is not known whether that was written\nlook again");
         }
         recovered => recovered?,
     };
-    store.flush().context("the node is the only voter now, but its recovery is not finished: repeat the command")?;
+    store.flush().context("the node is the only voter now, but its recovery is not finished\nrepeat the command")?;
     Ok(store.last_revision())
 }
 

@@ -10,24 +10,16 @@ use raft_node_runtime::repair::Cause;
 
 use super::errors::told;
 
-const IN_PLACE_OF_ETCD: &str = "Move its data directory aside, and replace the member: `etcdctl member remove`, `etcdctl \
-    member add`, and a start with the flags that this prints. Without a majority of sound members: --force-new-cluster at \
-    one of them, or `etcdutl snapshot restore`. --force-new-cluster also accepts a copy that was taken while the member ran \
-    (docs/in-place-of-etcd.md)";
-
-const TWO_HISTORIES_IN_PLACE_OF_ETCD: &str = "Keep its files, and choose. For the history of the others: `etcdctl member \
-    remove` if they list it, move its data directory aside, `etcdctl member add`, and a start with the flags that this \
-    prints. For its own: stop the others, delete the file DIVERGED, and start it, with --force-new-cluster unless it has a \
-    majority (docs/in-place-of-etcd.md)";
+const CORRUPTION: &str = "docs/server/corruption.md";
 
 /// Damage of which there is only a description.
 #[derive(Debug, thiserror::Error)]
-#[error("damaged data: {0}")]
+#[error("corrupt data: {0}")]
 pub(super) struct Damaged(pub(super) String);
 
-/// The message of an error about damaged data, with what has to be done.
+/// An error that no restart fixes, with what has to be done: corruption, divergence or a split brain.
 #[derive(Debug, thiserror::Error)]
-#[error("{cause}. {remedy}")]
+#[error("{cause}\n{remedy}")]
 pub(crate) struct NeedsRepair {
     cause: Cause,
     remedy: String,
@@ -35,52 +27,48 @@ pub(crate) struct NeedsRepair {
 
 /// If a node's error is about damaged data, adds what has to be done.
 pub(crate) fn add(config: &NodeConfig, error: anyhow::Error) -> anyhow::Error {
-    match add_native(config.id, error).downcast::<NeedsRepair>() {
-        Ok(found) if config.drop_in.is_some() => {
-            let is_divergence = matches!(found.cause, Cause::Divergence(_));
-            let remedy = if is_divergence { TWO_HISTORIES_IN_PLACE_OF_ETCD } else { IN_PLACE_OF_ETCD };
-            NeedsRepair { remedy: remedy.to_owned(), ..found }.into()
-        }
-        Ok(found) => found.into(),
-        Err(error) => error,
-    }
+    add_for(config.id, config.drop_in.is_some(), error)
 }
 
-fn add_native(id: NodeId, error: anyhow::Error) -> anyhow::Error {
-    if error.chain().any(is_divergence) {
-        let remedy = format!(
-            "Keep its files, and choose. For the history of the others: `raft-node member remove {id}` if they list it, move its data \
-             directory aside, start it with --join, and `raft-node member add {id} ADDRESS`. For its own: see \"Two histories\" \
-             in docs/operations.md"
-        );
-        return anyhow::Error::new(NeedsRepair { cause: Cause::Divergence(told(&error)), remedy });
-    }
-    if !error.chain().any(is_damage) {
+fn add_for(id: NodeId, is_etcd_mode: bool, error: anyhow::Error) -> anyhow::Error {
+    // The second line is for the remedy that is added here.
+    let cause = told(&error).replace('\n', "; ");
+    let (cause, remedy) = if let Some(remedy) = error.chain().find_map(remedy_for_divergence) {
+        (Cause::Divergence(cause), remedy.to_owned())
+    } else if !error.chain().any(is_damage) {
         return error;
-    }
-    let remedy = format!(
-        "Replace the node as if its disk was lost: move its data directory aside, start it with --join, and `raft-node member \
-         replace {id}` (or `raft-node member remove {id}`, to go on without it). Without a majority of sound nodes: \
-         `raft-node recover` at one of them, or `raft-node restore`. `recover --force` also accepts a copy that was taken \
-         while the node ran (docs/operations.md)"
-    );
-    anyhow::Error::new(NeedsRepair { cause: Cause::Damage(told(&error)), remedy })
+    } else if is_etcd_mode {
+        (Cause::Damage(cause), format!("replace the member with `etcdctl`, or see {CORRUPTION}"))
+    } else {
+        (
+            Cause::Damage(cause),
+            format!("give it a new disk and run `raft-node member replace {id}`, or see {CORRUPTION}"),
+        )
+    };
+    NeedsRepair { cause, remedy }.into()
 }
 
 impl NeedsRepair {
     pub(super) fn cause(&self) -> &Cause {
         &self.cause
     }
-
-    /// Adds why the node does not repair itself.
-    pub(super) fn not_repaired(self, why: &str) -> Self {
-        NeedsRepair { remedy: format!("The node does not repair itself: {why}. {}", self.remedy), ..self }
-    }
 }
 
-fn is_divergence(error: &(dyn std::error::Error + 'static)) -> bool {
-    matches!(error.downcast_ref(), Some(StartError::Diverged(_)))
-        || error.downcast_ref::<Arc<Fatal>>().is_some_and(|fatal| fatal.is_divergence())
+fn remedy_for_divergence(error: &(dyn std::error::Error + 'static)) -> Option<&'static str> {
+    const DIVERGENCE: &str = "keep its files, which may have unique writes: docs/server/corruption.md";
+    if let Some(StartError::Diverged(_)) = error.downcast_ref() {
+        return Some("keep its files, and see docs/server/troubleshooting.md");
+    }
+    match &**error.downcast_ref::<Arc<Fatal>>()? {
+        // Nothing is on record, but a restart without the other members would only find the same again.
+        Fatal::RecoveredElsewhere { is_certain: false, .. } => {
+            Some("keep its files; if that node had been removed, start this one with the other members")
+        }
+        Fatal::RecoveredElsewhere { .. } | Fatal::OriginalGoesOn { .. } => {
+            Some("keep its files, and see docs/server/disaster-recovery.md")
+        }
+        fatal => fatal.is_divergence().then_some(DIVERGENCE),
+    }
 }
 
 fn is_damage(error: &(dyn std::error::Error + 'static)) -> bool {
@@ -101,7 +89,7 @@ mod tests {
         let log = || StorageError::Damaged { place: "log".into(), what: "a bit".into() };
         let store = || KvError::Damaged { dir: "kv".into(), what: "a bit".into() };
         let running = |fatal: Fatal| anyhow::Error::new(Arc::new(fatal)).context("the node has stopped");
-        let has_remedy = |error| add_native(NodeId(3), error).to_string().contains("`raft-node member remove 3`");
+        let has_remedy = |error| add_for(NodeId(3), false, error).to_string().contains("`raft-node member replace 3`");
         assert!(has_remedy(StartError::Storage(log()).into()) && has_remedy(store().into()));
         assert!(has_remedy(running(Fatal::Storage(log()))) && has_remedy(running(Fatal::StateMachine(store().into()))));
         let full = StorageError::engine("write", std::io::Error::from(std::io::ErrorKind::StorageFull));
@@ -114,7 +102,7 @@ mod tests {
         let cause_with = |record: &str, text: &str| {
             std::fs::write(dir.path().join(record), text).unwrap();
             let error = raft_node::prepare_data_dir(dir.path()).unwrap_err();
-            add_native(NodeId(3), error.into()).downcast::<NeedsRepair>().unwrap().cause
+            add_for(NodeId(3), false, error.into()).downcast::<NeedsRepair>().unwrap().cause
         };
         assert!(matches!(cause_with("DAMAGED", "a bit"), Cause::Damage(_)));
         assert!(matches!(cause_with("DIVERGED", "a bit"), Cause::Divergence(_)));

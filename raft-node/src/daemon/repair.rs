@@ -58,5 +58,9 @@ pub(super) async fn around(
         _ = stop => Err("it was asked to stop".to_owned()),
         prepared = repair.prepare(&dialler, found.cause()) => prepared,
     };
-    prepared.map(|()| End::Restart).map_err(|why| found.not_repaired(&why).into())
+    if let Err(why) = prepared {
+        tracing::error!("the node does not repair itself: {why}");
+        return Err(found.into());
+    }
+    Ok(End::Restart)
 }

@@ -25,7 +25,7 @@ pub(super) fn read(config: &NodeConfig) -> Result<Option<PeerSchemes>> {
         bytes => bytes.with_context(|| format!("cannot read {}", path.display()))?,
     };
     let (cluster, schemes): (String, PeerSchemes) = small_file::decode(FORMAT, &bytes).with_context(|| {
-        format!("{} is damaged, or from a newer version: delete it, and the node writes it anew", path.display())
+        format!("{} is corrupt, or from a newer version\ndelete it, and the node writes it anew", path.display())
     })?;
     Ok((cluster == config.cluster).then_some(schemes))
 }

@@ -138,8 +138,8 @@ impl Follower<'_> {
         let listens_at_https = matches!(trust, PeerTrust::Certificates(_) | PeerTrust::Both { has_tls: true, .. });
         if listens_at_https && !begins_with_https(&known.own_urls) {
             tracing::warn!(
-                "this member listens at https://, but is listed with http://, so members that have {PEER_SECRET} accept \
-                 that in place of its certificate: run `etcdctl member update {:x} --peer-urls https://{}`",
+                "this member listens at https://, but is listed with http://, so the secret can replace its \
+                 certificate; run `etcdctl member update {:x} --peer-urls https://{}`",
                 self.config.id.0,
                 self.drop_in.address
             );

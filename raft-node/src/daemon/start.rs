@@ -4,7 +4,6 @@ use anyhow::{Result, anyhow, ensure};
 use raft_node::config::NodeConfig;
 use raft_node_runtime::startup::{self, EtcdFolder, Marker, Mode, Outcome, Refusal, Request, Start, Stored};
 
-use super::advice::AS_ETCD;
 use super::{layout, stopped};
 
 pub(crate) const START_A_REPLICA: &str = "its own program calls `ReplicaBuilder::start` or `ShardsBuilder::start`";
@@ -29,12 +28,12 @@ pub(super) fn refusal(config: &NodeConfig, stored: &Stored, why: Refusal) -> any
     match why {
         Refusal::Replica => of_replica(config, START_A_REPLICA),
         Refusal::EtcdMember => anyhow!(
-            "{} holds the data of a node that is started as etcd: use `raft-node etcd`, or another data directory",
+            "{} holds the data of a node that is started as etcd\nuse `raft-node etcd`, or another data directory",
             folder.display()
         ),
         Refusal::EtcdData => anyhow!(
-            "{} holds the data of etcd: `raft-node etcd` converts them. Or give `raft-node restore` a snapshot of etcd, \
-             and another data directory",
+            "{} holds the data of etcd\n\
+             convert them with `raft-node etcd`, or give `raft-node restore` a snapshot of etcd and another data directory",
             folder.display()
         ),
         Refusal::OtherCluster => {
@@ -44,25 +43,23 @@ pub(super) fn refusal(config: &NodeConfig, stored: &Stored, why: Refusal) -> any
         // The runtime has the words for a fault.
         _ => match layout::prepare(dir) {
             Err(fault) => stopped::explain(config, fault),
-            Ok(()) => anyhow!("{} has changed during the start: start the node again", dir.display()),
+            Ok(()) => anyhow!("{} has changed during the start\nstart the node again", dir.display()),
         },
     }
 }
 
 /// For a node that has bootstrapped although the cluster of the member at `caller` has it as a member.
-pub(super) fn other_cluster(NodeConfig { id, data_dir, .. }: &NodeConfig, caller: &str) -> anyhow::Error {
+pub(super) fn other_cluster(config: &NodeConfig, caller: &str) -> anyhow::Error {
     anyhow!(
-        "this node has begun a new cluster, but the member at {caller} knows it as one of its own: was its disk lost? To \
-         return to that cluster, run `etcdctl member remove` for it there, {}. To keep the new one, stop the former \
-         members, and delete {}",
-        AS_ETCD.join(*id),
-        Marker::OtherCluster.path(data_dir).display()
+        "split brain: this node has bootstrapped, but the cluster at {caller} has it as a member\n\
+         replace the member there, or stop that cluster and delete {}",
+        Marker::OtherCluster.path(&config.data_dir).display()
     )
 }
 
 fn of_replica(config: &NodeConfig, advice: &str) -> anyhow::Error {
     anyhow!(
-        "the data directory is that of a `Replica` or of `Shards`, as {} says, and has no key-value store: {advice}",
+        "the data directory is that of a `Replica` or of `Shards`, as {} says, and has no key-value store\n{advice}",
         config.data_dir.join(layout::REPLICA).display()
     )
 }

@@ -108,7 +108,8 @@ fn check_unused(name: &Path) -> io::Result<()> {
     match name.symlink_metadata() {
         Ok(found) if found.is_file() => Err(rustix::io::Errno::EXIST.into()),
         Ok(_) => {
-            let why = "it is a pipe, a device, a link or a folder, but a backup is written only to a new regular file";
+            let why =
+                "it is a pipe, a device, a link or a directory, but a backup is written only to a new regular file";
             Err(io::Error::new(io::ErrorKind::AlreadyExists, why))
         }
         Err(_) => Ok(()),

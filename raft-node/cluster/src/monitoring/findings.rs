@@ -6,7 +6,7 @@ use std::sync::{Arc, OnceLock};
 use parking_lot::Mutex;
 use raft_core::NodeId;
 use raft_net::TlsIdentity;
-use raft_node_runtime::disk::Disk;
+use raft_node_runtime::disk::{Disk, Quota};
 use raft_node_runtime::repair::Repair;
 use raft_node_runtime::{Checks, Raft};
 use tokio::sync::watch;
@@ -44,8 +44,8 @@ pub(super) struct Look {
     pub(super) space_left: Option<u64>,
     /// Whether this node's disk is full while the others go on writing.
     pub(super) is_full_alone: bool,
-    /// The quota of the state, in bytes.
-    pub(super) quota: Option<u64>,
+    /// The quota of the state.
+    pub(super) quota: Option<Quota>,
     /// Whether the disk counts as many times slower than those of the other voters.
     pub(super) is_disk_slow: bool,
     /// In seconds since 1970; `None` before the first look.

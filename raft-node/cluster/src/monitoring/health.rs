@@ -69,6 +69,18 @@ impl Health {
         self.findings.problems().first
     }
 
+    /// Returns as soon as the node passes `/health`.
+    pub async fn until_ready(&self) {
+        loop {
+            // An error means that the node is ending.
+            let _ = self.raft.leader().wait_for(Option::is_some).await;
+            if self.check(Demands { is_linearizable: true, needs_space: true }).await.is_ok() {
+                return;
+            }
+            tokio::time::sleep(CHECK_INTERVAL).await;
+        }
+    }
+
     pub(super) async fn check(&self, demands: Demands) -> Result<(), Unhealthy> {
         let Problems { first, besides_space } = self.findings.problems();
         let problem = if demands.needs_space { first } else { besides_space };

@@ -2,6 +2,7 @@
 //! better.
 
 mod certificate;
+mod outage;
 mod slow_disk;
 
 use std::convert::Infallible;
@@ -10,11 +11,13 @@ use std::time::{Duration, Instant, SystemTime};
 
 use raft_core::{LogIndex, NodeId, Status};
 use raft_net::Reports;
+use raft_node_api::facts::names::STORE_BYTES;
 use raft_node_runtime::disk::{Space, UsedUp};
 use raft_node_runtime::{Node, Raft};
 use tokio::task::JoinHandle;
 
 use self::certificate::Certificate;
+use self::outage::{Change, Outage};
 use self::slow_disk::{SlowDisk, Totals};
 use super::findings::{Findings, Problems};
 use super::text::size;
@@ -39,6 +42,7 @@ pub(super) struct Monitor {
     resting: ([LogIndex; 2], Instant),
     progress: Progress,
     shortage: Shortage,
+    outage: Outage,
     slow_disk: SlowDisk,
     /// The report that is sent next.
     report: Option<Report>,
@@ -64,6 +68,7 @@ impl Monitor {
             resting: ([LogIndex::ZERO; 2], Instant::now()),
             progress: Progress::default(),
             shortage: Shortage::default(),
+            outage: Outage::default(),
             slow_disk: SlowDisk::default(),
             report: None,
             handing_over: None,
@@ -121,20 +126,27 @@ impl Monitor {
         }
         let not_applied = self.progress.not_applied(status, now);
         let unfit = self.certificate.problem(time).or_else(|| voters.wrong_clock(clock)).or(not_applied);
-        let (for_writes, when_used_up, no_room) = voters.room(status.id, disk, reserve, application.advice_when_full());
+        let store_bytes = || application.counters().into_iter().find(|(name, _)| *name == STORE_BYTES).map(|it| it.1);
+        let (for_writes, when_used_up, no_room) =
+            voters.room(status.id, disk, reserve, application.advice_when_full(), store_bytes);
         let is_cluster_full = when_used_up != UsedUp::Wait;
         findings.last.lock().is_full_alone = no_room.is_some() && !is_cluster_full;
         let quota = application.quota();
-        findings.last.lock().quota = quota.map(|quota| quota.limit);
+        findings.last.lock().quota = quota;
         let over_quota = quota.filter(|quota| quota.left() == 0).map(|quota| {
             format!("the store of node {} has reached its quota of {}; {}", status.id, size(quota.limit), quota.advice)
         });
         let only_over_quota = over_quota.clone().filter(|_| !is_cluster_full);
         application.limit_writes(for_writes, only_over_quota.map_or(when_used_up, UsedUp::AtQuota));
         // Only the leader's quota refuses anything.
-        let no_room = no_room.or(over_quota.filter(|_| status.leader == Some(status.id)));
+        let over_quota = over_quota.filter(|_| status.leader == Some(status.id));
+        // Only an application with a store refuses writes for lack of space.
+        let refuses_puts = (is_cluster_full || over_quota.is_some()) && store_bytes().is_some();
+        let no_room = no_room.or(over_quota);
         findings.last.lock().space_left = Some(quota.map_or(room, |quota| quota.left().min(room)));
         let not_committed = self.progress.not_committed(status, now);
+        let obstacle = not_committed.clone().or_else(|| refuses_puts.then(|| "no space for puts".to_owned()));
+        self.log_outage(status, obstacle, now);
         let can_serve = unfit.is_none();
         let besides_space = unfit.clone().or_else(|| not_committed.clone()).or_else(|| Self::connections(raft));
         let problem = unfit.or(no_room).or(not_committed).or_else(|| Self::connections(raft));
@@ -144,9 +156,7 @@ impl Monitor {
 
         // Not in the report: the other nodes can still forward to this one.
         let slow = syncs.filter(|_| !faster.is_empty()).map(|Syncs { latency, .. }| {
-            format!(
-                "it leads, and its disk takes {latency:.0?} for a sync, many times as long as the others: it hands over"
-            )
+            format!("it leads, and its disk takes {latency:.0?} for a sync, many times as long as the others")
         });
         let local = slow.or_else(|| application.local_problem(time));
         let problem = problem.or_else(|| local.clone()).or_else(|| voters.unhealthy_leader(status.leader));
@@ -159,13 +169,22 @@ impl Monitor {
         let before = std::mem::replace(&mut findings.last.lock().problems, problems);
         match (before.first, problem) {
             (None, Some(why)) => tracing::warn!("this node cannot serve: {why}"),
-            (Some(_), None) => tracing::info!("what kept this node from serving is over"),
+            (Some(_), None) => tracing::info!("this node can serve again"),
             _ => {}
         }
         if self.shortage.counts(report, is_cluster_full, now) {
             self.set_priority(raft, report, reserve);
             let better = voters.better_leaders(report);
             self.hand_over(raft, status, if better.is_empty() { faster } else { better });
+        }
+    }
+
+    /// The log gets one line when writes stop and one when they resume, however many groups the node has.
+    fn log_outage(&mut self, status: &Status, obstacle: Option<String>, now: Instant) {
+        match self.outage.update(status, obstacle, now) {
+            Some(Change::Stopped(why)) => tracing::warn!("writes have stopped at this node: {why}"),
+            Some(Change::Resumed(after)) => tracing::info!("writes have resumed after {:.1} s", after.as_secs_f64()),
+            None => {}
         }
     }
 
@@ -219,11 +238,11 @@ impl Monitor {
 }
 
 async fn hand_over(raft: Raft, candidates: Vec<NodeId>) {
-    tracing::warn!("this node cannot serve as the leader: handing over");
+    tracing::warn!("this node cannot serve as the leader: transferring leadership");
     for to in candidates {
         match raft.transfer_leadership(Some(to)).await {
             Ok(_) => return,
-            Err(error) => tracing::warn!(%error, "handing over"),
+            Err(error) => tracing::warn!(%error, "the leadership transfer has failed"),
         }
     }
     tokio::time::sleep(HAND_OVER_AGAIN_AFTER).await;

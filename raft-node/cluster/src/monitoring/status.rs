@@ -7,7 +7,9 @@ use std::time::{Duration, SystemTime};
 use futures_util::future::BoxFuture;
 use raft_core::GroupId;
 use raft_net::Reports;
-use raft_node_api::facts::names::{APP_CLOCK, APP_TIME, DIFFERS_FROM, DIGEST_INDEX, SHARED_PROBLEM, STORE_QUOTA};
+use raft_node_api::facts::names::{
+    APP_CLOCK, APP_TIME, DIFFERS_FROM, DIGEST_INDEX, SCARCE_INODES, SHARED_PROBLEM, STORE_QUOTA, STORE_QUOTA_USED,
+};
 use raft_node_api::protocol::{Request, Response};
 use raft_node_runtime::request_log::Summary;
 use raft_node_runtime::server::{Batch, GroupService, ServiceStatus};
@@ -159,9 +161,13 @@ fn of_last_look(findings: &Findings) -> Counters {
         add("disk.free_bytes", disk.free);
         add("disk.reserved_bytes", reserve);
         add("disk.slow", u64::from(last.is_disk_slow));
+        if let Some(inodes) = disk.scarce_inodes {
+            add(SCARCE_INODES, inodes);
+        }
     }
     if let Some(quota) = last.quota {
-        add(STORE_QUOTA, quota);
+        add(STORE_QUOTA, quota.limit);
+        add(STORE_QUOTA_USED, quota.used);
     }
     if last.has_only_shared_problem() && !is_repaired {
         add(SHARED_PROBLEM, 1);

@@ -9,7 +9,7 @@ use raft_core::{LogIndex, NodeId, Role, Status};
 use raft_node_runtime::disk::{Disk, UsedUp};
 use serde::{Deserialize, Serialize};
 
-use super::text::size;
+use super::text::{remedy_for_other_files, size};
 
 /// Difference between clocks, in seconds, from which one is wrong. It judges the dates of clients' certificates.
 const WRONG_CLOCK: u64 = 3600;
@@ -104,11 +104,18 @@ impl Voters {
     }
 
     /// The room for puts, what becomes of those beyond it, and why this node is not healthy if there is none. That ends
-    /// with the `advice`.
+    /// with the `advice` on how to shrink the store, if that would help. `store_bytes` is asked only then.
     ///
     /// A minority without room holds nobody up, unless the majority is about to be full, too: the little that could still
     /// be put is not worth a node. A leader without room [hands over](Self::better_leaders) if it can.
-    pub(super) fn room(&self, id: NodeId, disk: Disk, reserve: u64, advice: &str) -> (u64, UsedUp, Option<String>) {
+    pub(super) fn room(
+        &self,
+        id: NodeId,
+        disk: Disk,
+        reserve: u64,
+        advice: &str,
+        store_bytes: impl FnOnce() -> Option<u64>,
+    ) -> (u64, UsedUp, Option<String>) {
         let own = disk.free.saturating_sub(reserve);
         let of_majority = self.room_of_majority(own);
         let of_all = self.reports.values().map(|report| report.room).fold(own, u64::min);
@@ -116,20 +123,23 @@ impl Voters {
         let full = self.reports.iter().filter(|(_, report)| report.room == 0).map(|(id, _)| id.to_string());
         let cause = match (own, of_cluster, disk.scarce_inodes) {
             (0, _, Some(inodes)) => {
-                format!("the disk of node {id} is nearly full: only {inodes} inodes are free, so remove other files")
+                format!("the disk of node {id} is nearly full: only {inodes} inodes are free")
             }
             (0, _, None) => {
                 let (free, reserve) = (size(disk.free), size(reserve));
-                format!("the disk of node {id} is nearly full: {free} of space are free, and {reserve} must stay so")
+                format!("the disk of node {id} is nearly full: {free} free, {reserve} reserved")
             }
             (_, 0, _) => format!("the disk is nearly full at node {}", full.collect::<Vec<_>>().join(", ")),
             _ => return (own.min(of_cluster), UsedUp::Wait, None),
         };
+        let remedy = match own {
+            0 => remedy_for_other_files(disk, store_bytes()).unwrap_or_else(|| advice.to_owned()),
+            _ => "`raft-node status` shows the remedy for each node".to_owned(),
+        };
         if of_cluster > ROOM_TO_TAKE_OVER {
-            return (0, UsedUp::Wait, Some(format!("{cause}; the others go on writing; {advice}")));
+            return (0, UsedUp::Wait, Some(format!("{cause}, but the others continue; {remedy}")));
         }
-        let others = if self.reports.is_empty() { "" } else { "; no majority has twice its reserve free" };
-        let why = format!("{cause}{others}; {advice}");
+        let why = format!("{cause}; {remedy}");
         (0, UsedUp::Refuse(why.clone()), Some(why))
     }
 
@@ -262,7 +272,7 @@ mod tests {
     fn puts_are_refused_unless_a_majority_has_room() {
         let room = |own_mib: u64, others: &[Option<Report>]| {
             let disk = Disk { size: 1 << 40, free: (own_mib + 30) * MIB, scarce_inodes: None };
-            let (room, used_up, problem) = voters(others).room(NodeId(1), disk, 30 * MIB, "delete keys");
+            let (room, used_up, problem) = voters(others).room(NodeId(1), disk, 30 * MIB, "delete keys", || None);
             (room / MIB, matches!(used_up, UsedUp::Refuse(_)), problem.unwrap_or_default())
         };
         assert_eq!(room(500, &[Some(WELL), Some(FULL)]), (100, false, String::new()));
@@ -274,10 +284,24 @@ mod tests {
             (0, &[Some(FULL), Some(WELL)], true, "node 1 is nearly full: 30 MiB"),
             (29, &[Some(FULL), Some(WELL)], true, "nearly full at node 2;"),
             (0, &[Some(Report { room: 29 * MIB, ..WELL }); 2], true, "node 1 is nearly full"),
-            (0, &[Some(WELL), Some(WELL)], false, "the others go on"),
+            (0, &[Some(WELL), Some(WELL)], false, "the others continue"),
         ] {
             let found = room(own, others);
             assert!(found.0 == 0 && found.1 == is_refused && found.2.contains(cause), "{found:?}");
+        }
+    }
+
+    #[test]
+    fn keys_are_to_be_deleted_only_if_the_store_fills_the_disk() {
+        for (store_mib, scarce_inodes, remedy) in [
+            (700, None, "; delete keys"),
+            (20, None, "; the store takes only 20 MiB: delete other files, or enlarge the disk"),
+            (700, Some(9), "9 inodes are free; delete other files from that file system"),
+        ] {
+            let disk = Disk { size: 1000 * MIB, free: 0, scarce_inodes };
+            let (.., why) =
+                voters(&[Some(FULL); 2]).room(NodeId(1), disk, MIB, "delete keys", || Some(store_mib * MIB));
+            assert!(why.as_ref().is_some_and(|why| why.ends_with(remedy)), "{why:?}");
         }
     }
 

@@ -81,8 +81,7 @@ impl KvService {
     pub fn quota(&self) -> Option<Quota> {
         let limit = self.rules.quota_bytes?;
         let advice = if self.progress().phase == Phase::On {
-            "run `raft-node history compact`; if needed, delete keys and compact again, or raise \
-             `storage.quota_bytes` (`--quota-backend-bytes`) on all nodes"
+            "run `raft-node history compact`, also after deletes, or raise `storage.quota_bytes` (`--quota-backend-bytes`)"
         } else {
             "delete keys, or raise `storage.quota_bytes` (`--quota-backend-bytes`) on all nodes"
         };

@@ -3,11 +3,11 @@
 use std::collections::BTreeMap;
 use std::fmt::Display;
 
-use raft_core::NodeId;
+use raft_core::{LogIndex, NodeId};
 
 /// The words in which a node's messages tell an operator what to do. The defaults name the calls of this crate.
 ///
-/// Commands stand between backticks.
+/// Commands stand between backticks. A message has the form `cause; remedy`, and about 200 characters at most.
 pub trait Advice: Sync {
     /// What the operator calls the node `id`.
     fn name(&self, id: NodeId) -> String {
@@ -34,7 +34,7 @@ pub trait Advice: Sync {
     ///
     /// The directory is never to be emptied: it may hold the last copy of some writes.
     fn join(&self, id: NodeId) -> String {
-        format!("move its data directory aside, start it with `join(true)`, then {}", self.add_member(&id))
+        format!("move its data directory aside, start with `join(true)`, then {}", self.add_member(&id))
     }
 
     /// How to remove a member.
@@ -69,7 +69,7 @@ pub trait Advice: Sync {
 
     /// Why a node that is to join a cluster waits, and how to go on.
     fn awaits_cluster(&self, id: NodeId) -> String {
-        format!("it belongs to no cluster yet: {}", self.add_member(&id))
+        format!("it belongs to no cluster yet; add it with {}", self.add_member(&id))
     }
 
     /// How one node goes on without the others.
@@ -94,7 +94,7 @@ pub trait Advice: Sync {
 
     /// A sentence on how to renew the certificate of the node `id`.
     fn renew_certificate(&self, _id: NodeId) -> String {
-        "Have its authority issue a new one, and pass that to `renewed_tls`.".to_owned()
+        "Have its CA issue a new one, and pass that to `renewed_tls`.".to_owned()
     }
 
     /// The same for the certificate of a further port, at which the program serves clients.
@@ -104,29 +104,33 @@ pub trait Advice: Sync {
 }
 
 impl dyn Advice + '_ {
-    /// Why an empty founder waits for the `missing` founders, and how to go on.
+    /// Why an empty initial member waits for the `missing` ones, and how to go on.
     pub(crate) fn awaits_founders(&self, missing: &[NodeId], addresses: &BTreeMap<NodeId, String>) -> String {
         let named = |id: &NodeId| match addresses.get(id) {
             Some(address) => format!("{} at {}", self.name(*id), raft_net::harmless(address)),
             None => self.name(*id),
         };
         format!(
-            "it has no data, and begins no cluster until all founders have answered (is its disk mounted?). It waits for {}. \
-             To begin a new cluster without that answer, {}",
+            "it is empty (disk not mounted?), and waits for {}; to bootstrap without them, {}",
             missing.iter().map(named).collect::<Vec<_>>().join(", "),
             self.ask_for_cluster()
         )
     }
 
-    /// Why the lone founder `id` begins no cluster after a call from `peer`, and how to go on.
+    /// Why the lone initial member `id` does not bootstrap after a call from `peer`, and how to go on.
     pub fn is_sought(&self, id: NodeId, peer: NodeId) -> String {
         format!(
-            "it has no data, and begins no cluster, because the cluster of {} has a member at its address (is its disk \
-             mounted?). To return to that cluster: {}. To begin a new one, stop that cluster and restart this node",
+            "it is empty (disk not mounted?), but the cluster of {} has a member here; stop that, or to return: {}",
             self.name(peer),
             self.replace(id)
         )
     }
+}
+
+/// Whether a node without a quorum, whose log ends at `last`, is told of disaster recovery. The first node of a new cluster
+/// has at most the snapshot that it was given, and only waits for the others to start.
+pub fn has_data_to_recover(last: LogIndex) -> bool {
+    last > LogIndex(1)
 }
 
 impl std::fmt::Debug for dyn Advice {
@@ -154,7 +158,7 @@ mod tests {
     fn a_lost_disk_is_replaced_with_one_call_to_remove_and_another_to_add() {
         assert_eq!(
             ForLibrary.replace(NodeId(2)),
-            "remove it with `Raft::change_membership`, move its data directory aside, start it with `join(true)`, then \
+            "remove it with `Raft::change_membership`, move its data directory aside, start with `join(true)`, then \
              `Raft::add_voter`"
         );
     }

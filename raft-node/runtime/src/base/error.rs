@@ -28,8 +28,8 @@ pub enum StartError {
     /// A new group was to be opened on a [`Node`](crate::Node) without peers, and its options say neither that it joins
     /// nor who the founders are. Nothing was stored.
     #[error(
-        "{:#} is not on the disk, and this node has no peers: open it with `join(true)` if it runs on other \
-         nodes, or with `founders(..)` to found it",
+        "{:#} is not on the disk, and this node has no peers\n\
+         open it with `join(true)` if it runs on other nodes, or with `founders(..)` to bootstrap it",
         group.name()
     )]
     #[non_exhaustive]
@@ -86,20 +86,20 @@ pub enum StartError {
         limit: usize,
     },
     /// A backup was to be restored, but the data directory holds a node's log, or the state machine is not empty.
-    #[error("{}: a node was here already; a backup is restored into an empty directory", .0.display())]
+    #[error("{}: a node was here already\nrestore the backup into an empty directory", .0.display())]
     NotEmpty(std::path::PathBuf),
     /// A recovery or a restore is refused, because of what another node has answered.
     #[error(transparent)]
     Conflict(#[from] Conflict),
     /// A recovery has failed after it had made the node the only voter, for lack of space, say.
     #[error(
-        "the node is the only voter now, but its recovery is not finished: {0}. The node has all its data: remove the \
-         cause, and start the node or repeat the recovery"
+        "the node is the only voter now, but its recovery is not finished: {0}\n\
+         fix the cause, then start the node or repeat the recovery"
     )]
     RecoveryFailed(Box<StartError>),
     /// A recovery has failed or was interrupted, so new entries could get the indexes of lost ones. A start finishes it,
     /// unless the node has no home group, or has a storage of the user's.
-    #[error("the recovery of this node is not finished: repeat the recovery, and then start the node")]
+    #[error("the recovery of this node is not finished\nrepeat the recovery, and then start the node")]
     RecoveryUnfinished,
     /// Clients were to be served with a transport of the user's: they are accepted by the built-in transport only.
     #[error("with another transport the node has no clients to serve: run the client service with its handle")]
@@ -197,8 +197,7 @@ pub enum Fatal {
     /// Another node contradicts an entry that is committed here, so the cluster has two histories. It ends the node,
     /// whose files may hold the only copy of acknowledged writes: keep them.
     #[error(
-        "the log of node {from} conflicts with entry {index} of {:#}, which is committed here: the nodes' histories \
-         differ, as after a disk was reverted, and this one may have the only copy of acknowledged writes",
+        "divergence: the log of node {from} conflicts with entry {index} of {:#}, which is committed here",
         group.name()
     )]
     #[non_exhaustive]
@@ -213,8 +212,7 @@ pub enum Fatal {
     /// A majority of the voters has applied other entries than this node. It ends the node, whose files may hold the
     /// only copy of acknowledged writes: keep them.
     #[error(
-        "a majority (node {}) has applied other entries up to index {index} than this node: the nodes' histories differ, as \
-         after a disk was reverted, and this one may have the only copy of acknowledged writes",
+        "divergence: a majority (node {}) has applied other entries than this node up to index {index}",
         majority.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ")
     )]
     #[non_exhaustive]
@@ -226,11 +224,7 @@ pub enum Fatal {
     },
     /// The node at a member's address was [recovered](crate::Survivor) or restored, and goes on without the other
     /// members. It ends the node, whose files may hold the only copy of acknowledged writes: keep them.
-    #[error(
-        "the node at {address} was recovered from this cluster, or restored from a backup, and goes on without this node. Only one side may go on, \
-         and this one may have the only copy of acknowledged writes{}",
-        if *is_certain { "" } else { ". Keep its files. If that node was removed before it went on alone, start this node again with the other members" }
-    )]
+    #[error("split brain: the node at {address} was recovered or restored without this node")]
     #[non_exhaustive]
     RecoveredElsewhere {
         /// The member's address.
@@ -241,10 +235,7 @@ pub enum Fatal {
     },
     /// This cluster was restored, but the cluster that has a member at the same address was serving first, and goes on.
     /// It ends the node, whose files may hold the only copy of acknowledged writes: keep them.
-    #[error(
-        "this cluster was restored from a backup, but the cluster of node {node}, which has a member at the same address, \
-         was serving first and goes on. Only one side may go on, and this one may have the only copy of acknowledged writes"
-    )]
+    #[error("split brain: this cluster was restored, but the cluster of node {node} was serving first")]
     #[non_exhaustive]
     OriginalGoesOn {
         /// A node of the other cluster.
@@ -295,7 +286,7 @@ pub enum TransferFailure {
     Refused(#[from] TransferError),
     /// The next leader was not reached, or not up to date, within an election timeout. This node goes on leading,
     /// unless something else happened.
-    #[error("node {to} did not take over in time")]
+    #[error("the leadership transfer to node {to} has timed out")]
     TimedOut {
         /// The node that was to take over.
         to: NodeId,
@@ -368,8 +359,8 @@ pub enum SnapshotFileError {
     },
     /// The newest snapshot of a stopped node lacks commands that the node has, so a backup of it would lose them.
     #[error(
-        "{}: this snapshot ends at entry {last}, but the node has later commands. Start the node and call \
-         `Raft::back_up`; or copy this file, which is a backup without those commands",
+        "{}: this snapshot ends at entry {last}, but the node has later commands\n\
+         start it and call `Raft::back_up`, or copy this file to lose them",
         snapshot.display()
     )]
     Stale {

@@ -4,6 +4,7 @@ pub(crate) mod activity;
 pub(crate) mod alarms;
 pub(crate) mod commits;
 pub(crate) mod control;
+mod elections;
 pub(crate) mod group;
 pub(crate) mod handover;
 mod held;

@@ -19,6 +19,7 @@ use tokio::sync::watch;
 use super::alarms::Alarm;
 use super::commits::Commits;
 use super::control::Asked;
+use super::elections::Elections;
 use super::group::Group;
 use super::handover::Handover;
 use super::held::Held;
@@ -280,7 +281,7 @@ pub(crate) fn open<M: StateMachine>(
         arrived: Vec::new(),
         unsettled: Some(core.membership().0),
         look_at_members: Instant(0),
-        campaign: None,
+        elections: Elections::new(tools.id, core.config().pre_vote),
         is_new_copy,
         lost_entries: Arc::default(),
         was_reverted: Arc::default(),

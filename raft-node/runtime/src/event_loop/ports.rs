@@ -6,11 +6,12 @@ use std::sync::mpsc;
 
 use raft_core::driver::{Ports, RequestError};
 use raft_core::{
-    Anomaly, Envelope, Event, Fetch, GroupId, Instant, LogId, LogIndex, SendSnapshot, SnapshotId, Term, Write, WriteSeq,
+    Anomaly, Envelope, Event, Fetch, GroupId, Instant, LogId, LogIndex, SendSnapshot, SnapshotId, Write, WriteSeq,
 };
 use raft_net::Transport;
 
 use super::activity::Activity;
+use super::elections::Elections;
 use super::outbox::{Outbox, Taken};
 use super::yielding::Courtesy;
 use crate::base::error::Fatal;
@@ -78,8 +79,7 @@ pub(crate) struct GroupState {
     pub(crate) unsettled: Option<LogIndex>,
     /// When the leader compares the log's information about the members with what they say of themselves.
     pub(crate) look_at_members: Instant,
-    /// The term of the last campaign since there was a leader.
-    pub(crate) campaign: Option<Term>,
+    pub(crate) elections: Elections,
     /// Whether the group was opened to join, with an empty log, and has not caught up since. What a leader misses in
     /// such a copy was acknowledged by a former member with the same id.
     pub(crate) is_new_copy: bool,
@@ -177,24 +177,27 @@ impl<T: Transport> Ports for DriverPorts<'_, T> {
                 match leader {
                     Some(leader) => {
                         tracing::info!(group = %group.name(), %term, %leader, "leader");
-                        self.own.campaign = None;
+                        self.own.elections.led_by(*leader);
                     }
-                    None => tracing::info!(group = %group.name(), %term, "no leader"),
+                    None => {
+                        let former = self.own.elections.last_leader().map(tracing::field::display);
+                        tracing::info!(group = %group.name(), %term, former, "no leader");
+                    }
                 }
                 self.node.roster.led_by(group, *term, *leader, &mut self.node.transport);
             }
             Event::Campaigning { term, pre_vote } => {
-                // Without a majority, a node asks for the same pre-vote at every timeout.
-                let is_repeated = self.own.campaign.replace(*term) == Some(*term) && *pre_vote;
-                if is_repeated {
-                    tracing::debug!(group = %group.name(), %term, pre_vote, "campaigning");
+                if let Some(why) = self.own.elections.campaigns(*term, *pre_vote) {
+                    tracing::info!(group = %group.name(), %term, pre_vote, "campaigning: {why}");
                 } else {
-                    tracing::info!(group = %group.name(), %term, pre_vote, "campaigning");
+                    tracing::debug!(group = %group.name(), %term, pre_vote, "campaigning");
                 }
             }
-            Event::TransferBegun { term, to } => tracing::info!(group = %group.name(), %term, %to, "handing over"),
+            Event::TransferBegun { term, to } => {
+                tracing::info!(group = %group.name(), %term, %to, "transferring leadership");
+            }
             Event::TransferFailed { term, to } => {
-                tracing::warn!(group = %group.name(), %term, %to, "did not take over in time");
+                tracing::warn!(group = %group.name(), %term, %to, "the leadership transfer has timed out");
             }
             Event::MembershipChanged { index, settled, membership } => {
                 tracing::info!(group = %group.name(), %index, voters = ?membership.voters(), outgoing = ?membership.outgoing(),
@@ -219,7 +222,7 @@ impl<T: Transport> Ports for DriverPorts<'_, T> {
                 self.node.roster.removed(group, *index);
             }
             Event::Truncated { from } => {
-                tracing::info!(group = %group.name(), %from, "uncommitted entries gave way to the leader's");
+                tracing::info!(group = %group.name(), %from, "uncommitted entries were replaced by the leader's");
             }
             // For an election timeout after a removal, the leader goes on telling the member what it has acknowledged.
             Event::Rejected { reason: Anomaly::CommitBeyondLog, .. }

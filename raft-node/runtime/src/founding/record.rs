@@ -43,7 +43,7 @@ impl Record {
             bytes => bytes?,
         };
         Ok(small_file::decode(FORMAT, &bytes).unwrap_or_else(|| {
-            tracing::warn!(dir = %dir.display(), "the file `{FOUNDING}` is damaged; the node takes its id from its log");
+            tracing::warn!(dir = %dir.display(), "the file `{FOUNDING}` is corrupt; the node takes the cluster UUID from its log");
             Record::default()
         }))
     }

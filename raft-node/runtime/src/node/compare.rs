@@ -161,7 +161,7 @@ fn note(
     for (id, (index, is_equal)) in peers.keys().filter_map(|id| Some((*id, own.compare(comparable(id)?)?))) {
         if !is_equal {
             differing.entry(id).or_insert_with(|| {
-                tracing::error!(peer = %id, %index, "the histories differ: this peer has applied other entries");
+                tracing::error!(peer = %id, %index, "divergence: this peer has applied other entries");
                 (membership.identity(id), index)
             });
         } else if differing.get(&id).is_none_or(|(_, found_at)| index >= *found_at) {

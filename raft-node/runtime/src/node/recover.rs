@@ -221,7 +221,7 @@ impl<M: StateMachine> StoppedNode<M> {
             let forgotten = snapshots.forget_after(self.status.applied_index);
             forgotten.map_err(|error| StorageError::engine("forget the snapshots of the lost cluster", error))?;
         }
-        let unstored = |error| StorageError::engine("store the founding id", error);
+        let unstored = |error| StorageError::engine("store the cluster UUID", error);
         self.next.record_before.write(&self.data_dir).map_err(unstored)?;
         self.storage.write(&[(GroupId::FIRST, self.next.write.clone())])?;
         self.next.record_after.write(&self.data_dir).map_err(unstored)

@@ -122,6 +122,6 @@ fn found(
     drop(seeds);
     tools.chore(group, |answer| Chore::BeginAfter(start, answer))?;
     seed::settle(&own, true)?;
-    tracing::info!(group = %group.name(), %last, "group founded from a state, with this node as its only voter");
+    tracing::info!(group = %group.name(), %last, "group bootstrapped from a state, with this node as its only voter");
     Ok(bytes)
 }

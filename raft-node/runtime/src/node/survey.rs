@@ -68,7 +68,7 @@ impl Surveyor {
         self.check(Intent::Recovery { last_log: own.last_log, term: own.current_term, membership, cluster_id })?;
         if cluster_id.is_none() && membership.members().len() > 1 {
             tracing::warn!(
-                "this node has no founding id yet, so the former members will not stop for it: keep them stopped"
+                "this node has no cluster UUID yet, so the former members will not stop for it; keep them stopped"
             );
         }
         Ok(())

@@ -422,7 +422,7 @@ impl Doorkeeper {
             return Ok(false);
         }
         Err(Unwelcome::Another(format!(
-            "node {peer} is known here with another data directory (is its disk mounted?). If that is lost: {}",
+            "node {peer} is known here with another data directory (disk not mounted?); if lost: {}",
             state.advice.replace(peer)
         )))
     }

@@ -128,7 +128,7 @@ impl Disks {
         if !counts && std::mem::replace(&mut member.reported, identity) != identity {
             tracing::error!(group = %group.name(), peer = %message.from,
                 "the peer is known here with another data directory, and is \
-                ignored. If its disk is lost, remove it from the group, and let it join with an empty storage");
+                ignored; if its disk is lost, remove it from the group, and let it join with an empty storage");
         }
         counts
     }

@@ -156,9 +156,8 @@ impl Origin {
     fn note_apart(&mut self, peer: NodeId) {
         if self.apart.insert(peer) {
             tracing::error!(group = %self.group.name(), %peer, founders = ?self.founders(),
-                "this node and the peer belong to \
-                groups that were founded apart under one id, and neither takes the other's entries. Remove the one that \
-                was added: only a node that was started to join can become a member");
+                "split brain: this node and the peer have bootstrapped separate groups under one id; remove the one that \
+                was added, and start it to join");
         }
     }
 

@@ -94,7 +94,7 @@ impl Bootstrap {
             return Err(refusal("belongs to a cluster already"));
         }
         if self.initial_members.is_empty() {
-            return Err(refusal("is no initial member: it runs with --join, or its `[peers]` do not name it"));
+            return Err(refusal("is no initial member: its `[peers]` do not name it, or it runs with --join"));
         }
         let data_dir = self.data_dir.clone();
         let written = tokio::task::spawn_blocking(move || Self::write_request(&data_dir)).await;

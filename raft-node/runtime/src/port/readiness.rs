@@ -1,15 +1,16 @@
-//! What an operator wants to know of a node: why it cannot serve, what its followers lack, which snapshots are under advice.
+//! What an operator wants to know of a node: why it cannot serve, how far its followers are behind, which snapshots are under way.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use raft_core::{GroupId, LogIndex, NodeId, Role, Status, Term};
 use raft_net::CloseCode;
 use raft_node_api::protocol::{Lag, SnapshotTransfer};
 
-use crate::base::advice::Advice;
+use crate::base::advice::{Advice, has_data_to_recover};
 use crate::base::metrics::SnapshotStats;
 use crate::base::requests::reply::RequestError;
+use crate::cluster::verify::list;
 use crate::handle::Raft;
 use crate::lifecycle::standing::{Refusal, Standing};
 use crate::peers::member;
@@ -75,25 +76,20 @@ fn refused(status: &Status, standing: &Standing, advice: &dyn Advice) -> Option<
     let lost = |peer: &NodeId| {
         let is_addable = is_joining && advice.keeps_ids();
         let remedy = if is_addable { advice.take_over(id) } else { advice.replace(id) };
-        format!(
-            "node {peer} knows node {id} with another data directory (is its disk mounted?). If that is lost: {remedy}"
-        )
+        format!("node {peer} knows node {id} with another data directory (disk not mounted?); if lost: {remedy}")
     };
     if let Some((peer, _)) = standing.barred.as_ref().filter(|_| is_blank && !is_joining) {
         return Some(lost(peer));
     }
     if standing.is_listening {
-        return Some(
-            "it has no data, and listens for members of a former cluster before it begins a new one".to_owned(),
-        );
+        return Some("it is empty, and listens for members of a former cluster before it bootstraps".to_owned());
     }
     if let Some(peer) = standing.kept_out_by {
         if !status.membership.contains(peer) || peer == id {
             return Some(advice.is_sought(id, peer));
         }
         return Some(format!(
-            "it has no data, and begins no cluster, because one that does not admit it runs at the address of node {peer} \
-             (is its disk mounted?). To join that cluster, {}. To begin a new one, stop that cluster and restart this node",
+            "it is empty (disk not mounted?), and another cluster has node {peer}'s address; stop that, or to join it: {}",
             advice.join(id)
         ));
     }
@@ -112,8 +108,7 @@ fn refused(status: &Status, standing: &Standing, advice: &dyn Advice) -> Option<
     };
     match refusal {
         (peer, refusal) if is_no_member(refusal) => Some(format!(
-            "node {peer} says that node {id} is no member: if it was removed from the cluster, it can be stopped. \
-             To bring it back, {}",
+            "node {peer} says that node {id} is no member, so it can be stopped; to bring it back, {}",
             advice.join(id)
         )),
         (peer, refusal) => Some(format!("node {peer} refuses it: {}", refusal.reason)),
@@ -134,12 +129,12 @@ fn membership(status: &Status, advice: &dyn Advice) -> Option<String> {
     }
     if !membership.contains(id) {
         return Some(format!(
-            "it is no member of the cluster any more: it can be stopped, or added again: {}",
+            "it is no member of the cluster any more; it can be stopped, or added again: {}",
             advice.add_member(&id)
         ));
     }
     (membership.identity(id) != status.identity)
-        .then(|| format!("the cluster knows node {id} with another data directory: {}", advice.replace(id)))
+        .then(|| format!("the cluster knows node {id} with another data directory; {}", advice.replace(id)))
 }
 
 fn replay(status: &Status) -> Option<String> {
@@ -158,19 +153,19 @@ fn disk(status: &Status) -> Option<String> {
 
 fn snapshot(status: &Status, snapshots: &SnapshotStats) -> Option<String> {
     if status.is_restoring {
-        return Some("it takes over a snapshot".to_owned());
+        return Some("it is installing a snapshot".to_owned());
     }
     snapshots.incoming.keys().next().map(|from| format!("it gets a snapshot from node {from}"))
 }
 
 fn as_leader(status: &Status) -> Option<String> {
     if let Some(to) = status.transferring_to {
-        return Some(format!("it hands over to node {to}; writes wait"));
+        return Some(format!("it is transferring leadership to node {to}, and writes wait"));
     }
     let (uncommitted, unapplied) = (status.uncommitted_bytes >> 20, status.unapplied_bytes >> 20);
     status
         .is_busy
-        .then(|| format!("it has too much to do: {uncommitted} MiB are not committed yet, {unapplied} MiB not applied"))
+        .then(|| format!("it is overloaded: {uncommitted} MiB are not committed yet, {unapplied} MiB not applied"))
 }
 
 fn without_leader(status: &Status, advice: &dyn Advice) -> Option<String> {
@@ -178,33 +173,29 @@ fn without_leader(status: &Status, advice: &dyn Advice) -> Option<String> {
     match status.role {
         _ if status.leader.is_some() => None,
         Role::Follower => Some(format!("it knows no leader of term {}", term.0)),
-        Role::PreCandidate => Some(format!(
-            "it hears no leader, and asks whether it could win an election{}",
-            missing_votes(status, advice)
-        )),
-        Role::Candidate => Some(format!("it stands for election in term {}{}", term.0, missing_votes(status, advice))),
+        Role::PreCandidate | Role::Candidate => {
+            Some(no_quorum(status, advice).unwrap_or_else(|| "it has no leader, and campaigns".to_owned()))
+        }
         Role::Leader => None,
     }
 }
 
 /// Names the voters that have not answered, if there is no majority without them. While the voters change, it takes a
 /// majority of the old ones and one of the new ones.
-fn missing_votes(status: &Status, advice: &dyn Advice) -> String {
-    let (voters, outgoing) = (status.membership.voters(), status.membership.outgoing());
-    let both = [(voters, "voters to be"), (outgoing, "voters until now")];
-    let each = if status.membership.is_joint() { &both[..] } else { &[(voters, "voters")] };
-    let mut missing = Vec::new();
-    for (voters, whose) in each {
-        let silent = voters.iter().filter(|id| **id != status.id && !status.votes.contains_key(id));
-        let silent: Vec<String> = silent.map(ToString::to_string).collect();
+fn no_quorum(status: &Status, advice: &dyn Advice) -> Option<String> {
+    let mut missing = BTreeSet::new();
+    for voters in [status.membership.voters(), status.membership.outgoing()] {
+        let silent: Vec<_> = voters.iter().filter(|id| **id != status.id && !status.votes.contains_key(id)).collect();
         if voters.len() - silent.len() <= voters.len() / 2 {
-            missing.push(format!("no majority of the {whose} answers: it waits for {}", silent.join(", ")));
+            missing.extend(silent);
         }
     }
-    if missing.is_empty() {
-        return String::new();
-    }
-    format!("; {}. If their disks are lost for good: {}", missing.join(", and "), advice.recover())
+    let remedy = if has_data_to_recover(status.last_log.index) {
+        format!("start them, or only if their disks are lost use {}", advice.recover())
+    } else {
+        "start them, or check the network".to_owned()
+    };
+    (!missing.is_empty()).then(|| format!("no quorum without node {}; {remedy}", list(missing)))
 }
 
 /// What each follower lacks, when the node leads.
@@ -286,9 +277,9 @@ mod tests {
         standing.refusals.insert(NodeId(2), refusal(CloseCode::WrongCluster));
         assert_eq!(reason(&status, &standing), "node 2 refuses it: so it is");
         standing.refusals.insert(NodeId(2), refusal(CloseCode::WrongNode));
-        assert!(reason(&status, &standing).starts_with("node 2 says that node 1 is no member: if it was removed"));
+        assert!(reason(&status, &standing).starts_with("node 2 says that node 1 is no member, so it can be stopped"));
         standing.refusals.insert(NodeId(3), refusal(CloseCode::WrongIncarnation));
-        let lost = "node 3 knows node 1 with another data directory (is its disk mounted?). If that is lost: `remove 1`, move its data directory aside";
+        let lost = "node 3 knows node 1 with another data directory (disk not mounted?); if lost: `remove 1`, move its data directory aside";
         assert!(reason(&status, &standing).starts_with(lost));
         status.leader = Some(NodeId(2));
         assert_eq!(reason(&status, &standing), "", "the others suffice");
@@ -309,7 +300,7 @@ mod tests {
         let refusal = |code| Refusal { code, reason: String::new() };
         standing.refusals.insert(NodeId(2), refusal(CloseCode::WrongNode));
         let reason = not_ready(&status, &SnapshotStats::default(), &standing, &Commands).unwrap();
-        assert!(reason.starts_with("it belongs to no cluster yet: `add 1 ADDRESS`"), "{reason}");
+        assert!(reason.starts_with("it belongs to no cluster yet; add it with `add 1 ADDRESS`"), "{reason}");
         assert!(!reason.contains("remove"), "{reason}");
         standing.refusals.insert(NodeId(2), refusal(CloseCode::WrongIncarnation));
         let reason = not_ready(&status, &SnapshotStats::default(), &standing, &Commands).unwrap();
@@ -321,15 +312,16 @@ mod tests {
         let mut status = status();
         assert_eq!(reason(&status), "it knows no leader of term 0");
         status.role = Role::Candidate;
+        assert_eq!(reason(&status), "no quorum without node 2, 3; start them, or check the network", "a new cluster");
+        status.last_log.index = LogIndex(2);
         assert_eq!(
             reason(&status),
-            "it stands for election in term 0; no majority of the voters answers: it waits for 2, 3. \
-             If their disks are lost for good: `recover`"
+            "no quorum without node 2, 3; start them, or only if their disks are lost use `recover`"
         );
         status.votes.insert(NodeId(3), false);
-        assert_eq!(reason(&status), "it stands for election in term 0");
+        assert_eq!(reason(&status), "it has no leader, and campaigns");
         status.is_restoring = true;
-        assert_eq!(reason(&status), "it takes over a snapshot");
+        assert_eq!(reason(&status), "it is installing a snapshot");
         status.membership = Membership::of_voters([2, 3].map(NodeId)).into();
         assert!(reason(&status).contains("no member"));
         status.membership = Membership::default().into();
@@ -374,7 +366,6 @@ mod tests {
 
     #[test]
     fn while_the_voters_change_it_takes_two_majorities() {
-        const LOST: &str = ". If their disks are lost for good: `recover`";
         let mut status = status();
         let change = MembershipChange::new().remove(NodeId(2)).remove(NodeId(3));
         let change = change.voter(NodeId(4)).voter(NodeId(5)).identity(NodeId(4), 4).identity(NodeId(5), 5);
@@ -382,16 +373,11 @@ mod tests {
         assert!(joint.is_joint());
         (status.membership, status.role) = (joint.into(), Role::PreCandidate);
         status.votes.insert(NodeId(2), true);
-        assert!(
-            reason(&status)
-                .ends_with(&format!("election; no majority of the voters to be answers: it waits for 4, 5{LOST}"))
-        );
+        assert!(reason(&status).starts_with("no quorum without node 4, 5;"));
         status.votes.clear();
-        assert!(reason(&status).ends_with(&format!(
-            "waits for 4, 5, and no majority of the voters until now answers: it waits for 2, 3{LOST}"
-        )));
+        assert!(reason(&status).starts_with("no quorum without node 2, 3, 4, 5;"));
         status.votes.extend([(NodeId(3), false), (NodeId(4), true)]);
-        assert!(reason(&status).ends_with("could win an election"));
+        assert_eq!(reason(&status), "it has no leader, and campaigns");
     }
 
     #[test]
@@ -405,7 +391,7 @@ mod tests {
         status.writing_for = Some(Duration::from_millis(1300));
         assert!(reason(&status).contains("busy with one write for 1.3 s"));
         (status.writing_for, status.transferring_to) = (None, Some(NodeId(3)));
-        assert!(reason(&status).contains("hands over to node 3"));
+        assert!(reason(&status).contains("transferring leadership to node 3"));
     }
 
     #[test]

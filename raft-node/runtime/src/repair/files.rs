@@ -19,7 +19,7 @@ const MOST_FOLDERS: usize = 2;
 pub(super) fn check(dir: &Path, cause: &Cause) -> Result<(), String> {
     let stored = Stored::read(dir);
     if matches!(cause, Cause::Divergence(_)) || stored.has(Marker::Diverged) {
-        return Err("there are two histories, and a person has to choose".to_owned());
+        return Err("the logs have diverged, and an operator has to choose".to_owned());
     }
     // The disk was full. The cause may have been a conflict.
     if stored.markers.get(&Marker::Damaged).is_some_and(String::is_empty) {
@@ -163,7 +163,7 @@ mod tests {
     fn some_directories_are_left_to_a_person() {
         type Change = fn(&Path) -> io::Result<()>;
         let changes: [(Change, &str); 4] = [
-            (|dir| fs::write(dir.join("DIVERGED"), ""), "two histories"),
+            (|dir| fs::write(dir.join("DIVERGED"), ""), "diverged"),
             (|dir| fs::write(dir.join("DAMAGED"), ""), "does not say"),
             (|dir| fs::remove_file(dir.join("log/file")), "not mounted"),
             (
@@ -174,7 +174,7 @@ mod tests {
                 "a link",
             ),
         ];
-        assert!(check(Path::new("none"), &Cause::Divergence(String::new())).unwrap_err().contains("two histories"));
+        assert!(check(Path::new("none"), &Cause::Divergence(String::new())).unwrap_err().contains("diverged"));
         for (change, why) in changes {
             let dir = tempfile::tempdir().unwrap();
             fill(dir.path());

@@ -25,7 +25,7 @@ pub(super) struct Peers {
 impl Peers {
     /// Only nodes of the cluster that the data directory `dir` belongs to will answer.
     pub(super) fn new(dialler: &Dialler, dir: &Path, addresses: BTreeMap<NodeId, String>) -> Result<Self, String> {
-        let founding = founding::stored(dir).map_err(|error| format!("cannot read its founding id: {error}"))?;
+        let founding = founding::stored(dir).map_err(|error| format!("cannot read its cluster UUID: {error}"))?;
         let forwarder = dialler.stating(founding).forwarder().map_err(|error| error.to_string())?;
         addresses.iter().for_each(|(node, address)| forwarder.locate(*node, address.clone()));
         Ok(Peers { forwarder, addresses })

@@ -45,7 +45,7 @@ pub(super) fn leave(record: &RepairRecord, leader: &NodeStatus, runs: bool) -> R
         return Err(RepairObstacle::Final(format!("the cluster knows node {id} with another data directory")));
     }
     if Facts::of(leader).diverged_peers.contains(&id) {
-        return Err(RepairObstacle::Final("there are two histories, and a person has to choose".to_owned()));
+        return Err(RepairObstacle::Final("the logs have diverged, and an operator has to choose".to_owned()));
     }
     let is_heard = |id: NodeId| id == leader.node || leader.lags.get(&id).is_some_and(|lag| lag.silent_ms == 0);
     if !runs && is_heard(id) {
@@ -135,9 +135,7 @@ mod tests {
             assert!(matches!(leave(&sound, &status, runs), Err(RepairObstacle::Passing(_))), "{status:?}");
         }
         let differs = NodeStatus { metrics: [("digest.differs_from.3".into(), 9)].into(), ..leader(&three, &[3]) };
-        assert!(
-            matches!(leave(&sound, &differs, false), Err(RepairObstacle::Final(why)) if why.contains("two histories"))
-        );
+        assert!(matches!(leave(&sound, &differs, false), Err(RepairObstacle::Final(why)) if why.contains("diverged")));
         let copy = RepairRecord { identity: Some(0), ..sound };
         assert!(matches!(leave(&copy, &leader(&three, &[3]), false), Err(RepairObstacle::Final(_))));
     }

@@ -402,7 +402,7 @@ impl<S: StateMachine> Applier<S> {
         if broke_off {
             // As after a crash: when the group is opened again, the restore starts over.
             self.torn = true;
-            tracing::info!(last = %meta.last, "a snapshot is not taken over, since the group is being stopped");
+            tracing::info!(last = %meta.last, "a snapshot is not installed, since the group is being stopped");
             return Ok(());
         }
         restored?;
@@ -413,7 +413,7 @@ impl<S: StateMachine> Applier<S> {
         }
         // The loop learns of this from the message below, not from `progress`: no entries were applied.
         let millis = begin.elapsed().as_millis() as u64;
-        tracing::info!(last = %meta.last, millis, was_staged, "the state machine has taken over a snapshot");
+        tracing::info!(last = %meta.last, millis, was_staged, "the state machine has installed a snapshot");
         self.inbox.send(Internal::Restored { id: *id, last: meta.last.index });
         Ok(())
     }

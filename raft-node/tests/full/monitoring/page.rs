@@ -76,11 +76,12 @@ async fn the_page_follows_a_cluster_from_health_to_the_loss_of_its_majority() {
         ("h1", "Healthy"),
         ("#verdict", "3 of 3"),
         (".leads", "leader"),
-        (".members", "has everything"),
+        (".members", "is up to date"),
         (&card, &name(third)),
         (&card, &address),
         (&card, " free"),
         (&card, "expires in 36"),
+        (&card, "Last backup"),
         ("figure:nth-child(1)", "peak"),
         ("figure:nth-child(3)", "s on average"),
     ];
@@ -100,8 +101,7 @@ async fn the_page_follows_a_cluster_from_health_to_the_loss_of_its_majority() {
     fits(&mut browser, "node-down");
 
     cluster.kill(leader);
-    let lost =
-        [("h1", "No leader"), ("#problems", "needs 2 of the 3 voters, and this node finds 1"), (&card, &address)];
+    let lost = [("h1", "No leader"), ("#problems", "A quorum is 2 of 3 voters, with 1 up"), (&card, &address)];
     shows(&mut browser, &lost);
     fits(&mut browser, "no-leader");
     assert_eq!(Http::metric(viewed, "raft_ready").await, Some(0));

@@ -129,5 +129,8 @@ async fn adding_a_member_again_is_no_error_if_the_cluster_knows_it() {
 #[tokio::test]
 async fn without_any_node_there_are_no_members_to_list() {
     let cluster = Cluster::prepare(2, "");
-    cluster.run("member list --timeout 300ms").assert_says(4, "no node could be reached").assert_says(4, "node 2: ");
+    cluster
+        .run("member list --timeout 300ms")
+        .assert_says(4, "no node accepted a connection")
+        .assert_says(4, "node 2: ");
 }

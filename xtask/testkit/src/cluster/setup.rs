@@ -16,11 +16,11 @@ impl Shell {
         ports
     }
 
-    /// Starts a line that runs a node, and blocks until the node is ready.
+    /// Starts a line that runs a node, and blocks until the node has started. It may still wait for its cluster.
     #[track_caller]
     pub fn serve(&self, line: &str) -> Process {
         let node = self.start(line);
-        eventually_blocking("the node is ready", || node.output().contains("ready"));
+        eventually_blocking("the node has started", || node.output().contains("node started"));
         node
     }
 

@@ -14,7 +14,7 @@ use crate::client_with;
 #[tokio::test]
 async fn a_client_is_told_why_a_node_answers_nothing_but_its_status() {
     let site = Site::new();
-    let known = NodeStatus { not_ready: "its disk hangs".into(), ..NodeStatus::default() };
+    let known = NodeStatus { not_ready: "its disk hangs; replace it".into(), ..NodeStatus::default() };
     let script = move |request: &Request| match request {
         Request::Status { .. } => status(&known),
         _ => Ignore,
@@ -23,7 +23,7 @@ async fn a_client_is_told_why_a_node_answers_nothing_but_its_status() {
     let client = client_with(&site, &[1], |config| config.timeout = Duration::from_secs(1));
     let is_told = async || {
         let error = client.get(b"k", Consistency::Linearizable).await.unwrap_err();
-        error.to_string().contains("(its disk hangs)")
+        error.to_string().ends_with("node 1: its disk hangs")
     };
     eventually("the client is told", is_told).await;
 }

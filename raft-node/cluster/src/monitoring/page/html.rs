@@ -11,9 +11,9 @@ use raft_node_api::protocol::NodeStatus;
 use super::problems::{self, Problem, Severity};
 use super::recent::{Chart, WINDOW};
 use super::survey::Survey;
-use super::words::{self, counter};
+use super::words;
 use crate::monitoring::names::in_etcds_words;
-use crate::monitoring::text::{lacks, one_line as plain, size};
+use crate::monitoring::text::{lag, one_line as plain, size};
 
 /// The query of a page that does not refresh itself.
 pub(super) const PAUSED: &str = "paused";
@@ -147,8 +147,8 @@ impl Frame<'_> {
                     @if id == self.id { " · this node" }
                 }
                 dl {
-                    @if let Some(lag) = survey.lag(id) {
-                        (row("Lag", &lacks(&lag)))
+                    @if let Some(leader) = survey.of_leader().filter(|leader| leader.lags.contains_key(&id)) {
+                        (row("Lag", &lag(leader, id)))
                     } @else if is_leader {
                         (row("Lag", "none: it leads"))
                     }
@@ -162,22 +162,21 @@ impl Frame<'_> {
     }
 
     fn details(&self, status: &NodeStatus) -> Html {
-        let (all, free) = (counter(status, "disk.size_bytes"), counter(status, "disk.free_bytes"));
         let applied = status.applied_index;
-        let used = 100.0 * all.saturating_sub(free) as f64 / all.max(1) as f64;
         html! {
             (row("Applied", &format!("entry {applied} of {}", status.last_index.max(applied))))
             @for it in status.snapshots.iter().filter(|transfer| !transfer.outgoing) {
                 (row("Snapshot", &format!("{} received from node {}", size(it.bytes), it.peer)))
             }
             @if let Some(store) = store(status) { (row("Store", &store)) }
-            @if let Some(disk) = words::disk(status) {
+            @if let Some((usage, used)) = words::disk(status).map(words::disk_usage) {
                 dt { "Disk" }
-                dd { (disk) div .bar { div style=(format!("width: {used:.0}%")) {} } }
+                dd { (usage) @if let Some(used) = used { div .bar { div style=(format!("width: {used}%")) {} } } }
             }
             @if let Some(certificate) = words::certificate(status, self.now) { (row("Certificate", &certificate)) }
             @if let Some(links) = words::tcp_links(status) { (row("Over TCP", &links)) }
             (row("Digest", &words::comparison(status)))
+            @if let Some(backup) = words::backup(status, self.now) { (row("Last backup", &backup)) }
             (row("Last scrub", &words::scrub(status, self.now)))
             (row("Last repair", &words::repair(status, self.now)))
             (row("Version", &status.version))
@@ -199,7 +198,8 @@ fn summary(survey: &Survey) -> String {
 }
 
 fn store(status: &NodeStatus) -> Option<String> {
-    let quota = status.metrics.get(STORE_QUOTA).map(|quota| format!(", with a quota of {}", size(*quota)));
+    let used = words::quota_usage(status).map_or_default(|used| format!(" ({used} % used)"));
+    let quota = status.metrics.get(STORE_QUOTA).map(|quota| format!(", with a quota of {}{used}", size(*quota)));
     let size = size(*status.metrics.get(STORE_BYTES)?) + &quota.unwrap_or_default();
     Some(match status.metrics.get(STORE_KEYS) {
         None => format!("{size}; the keys are being counted"),

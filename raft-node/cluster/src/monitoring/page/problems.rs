@@ -4,20 +4,22 @@
 
 use std::cmp::Reverse;
 
-use raft_core::NodeId;
-use raft_node_api::facts::names::HAS_HISTORY;
+use raft_core::{LogIndex, NodeId};
+use raft_node_api::facts::names::{HAS_HISTORY, STORE_BYTES};
 use raft_node_api::protocol::NodeStatus;
-use raft_node_runtime::Advice;
+use raft_node_runtime::{Advice, has_data_to_recover};
 
 use super::survey::Survey;
 use super::words::{self, counter};
 use crate::monitoring::leaders::split_brain;
 use crate::monitoring::shards::{LOCAL_TROUBLES, sentence};
 use crate::monitoring::status::agreed_time_offset;
-use crate::monitoring::text::{lacks, size};
+use crate::monitoring::text::{self, remedy_for_other_files, size};
 
 /// A follower that lacks more entries is behind. Under load it always lacks some.
 const BEHIND: u64 = 10_000;
+/// Percent of the quota from which the store is nearly full. No alert rule has this limit.
+const QUOTA_NEARLY_USED: u64 = 80;
 /// Seconds before its end from which a certificate is a problem.
 const EXPIRES_SOON: u64 = 14 * 86_400;
 /// Seconds for which a finished repair is pointed out.
@@ -53,7 +55,7 @@ impl Problem {
 
 /// All problems, the worst first. `now` is in seconds since 1970.
 pub(super) fn find(survey: &Survey, now: u64) -> Vec<Problem> {
-    let mut found: Vec<_> = [separate(survey), no_leader(survey), two_voters(survey)].into_iter().flatten().collect();
+    let mut found: Vec<_> = [separate(survey), no_leader(survey), few_voters(survey)].into_iter().flatten().collect();
     for (id, answer) in survey.nodes() {
         if answer.is_err() {
             found.push(no_answer(survey, id));
@@ -67,6 +69,7 @@ pub(super) fn find(survey: &Survey, now: u64) -> Vec<Problem> {
                 repair(it, advice, now),
                 not_ready(survey, it),
                 disk(it),
+                quota(it),
                 certificate(it, advice, now),
             ];
             found.extend(own.into_iter().flatten());
@@ -86,7 +89,7 @@ fn separate(survey: &Survey) -> Option<Problem> {
     let [one, other] = split_brain(&survey.statuses().map(|it| (it.node, Ok(it.clone()))).collect())?;
     Some(Problem::critical(
         None,
-        format!("Nodes {one} and {other} belong to separate clusters, whose data differ."),
+        format!("Split brain: nodes {one} and {other} belong to separate clusters."),
         "Keep one of them. Stop the nodes of the other, move their data directories aside, and add them as new members.",
     ))
 }
@@ -100,24 +103,32 @@ fn no_leader(survey: &Survey) -> Option<Problem> {
     let remedy = if running > all / 2 {
         "An election takes a few seconds at most. If this lasts, see what the nodes say below.".to_owned()
     } else {
+        let has_data = has_data_to_recover(LogIndex(survey.own.last_index));
+        let recover = has_data.then(|| format!(" Only if their disks are lost, use {}.", survey.advice.recover()));
         format!(
-            "An election needs {} of the {all} voters, and this node finds {running}. Start the others, or check the \
-             network. Only if their disks are lost for good, use {}.",
+            "A quorum is {} of {all} voters, with {running} up. Start the others, or check the network.{}",
             all / 2 + 1,
-            survey.advice.recover()
+            recover.unwrap_or_default()
         )
     };
-    Some(Problem::critical(None, "No node that answers knows a leader, so none of them takes writes.".into(), remedy))
+    Some(Problem::critical(None, "No node knows a leader, so writes have stopped.".into(), remedy))
 }
 
 /// A node that is being repaired or replaced is no member for a while, and would otherwise not be missed.
-fn two_voters(survey: &Survey) -> Option<Problem> {
-    (survey.voters() == (2, 2)).then(|| Problem {
-        severity: Severity::Warning,
-        node: None,
-        what: "The cluster has only two voters. If either fails, writes stop.".to_owned(),
-        remedy: format!("Unless a third one is being repaired, add one with {}.", survey.advice.add_member(&"ID")),
-    })
+fn few_voters(survey: &Survey) -> Option<Problem> {
+    let add = survey.advice.add_member(&"ID");
+    let (what, remedy) = match survey.voters() {
+        (1, 1) => (
+            "The cluster has only one voter. If it fails, writes stop, and its disk is the only copy.",
+            format!("For fault tolerance, add two more with {add}."),
+        ),
+        (2, 2) => (
+            "The cluster has only two voters. If either fails, writes stop.",
+            format!("Unless a third one is being repaired, add one with {add}."),
+        ),
+        _ => return None,
+    };
+    Some(Problem { severity: Severity::Warning, node: None, what: what.to_owned(), remedy })
 }
 
 fn shards(survey: &Survey) -> Vec<Problem> {
@@ -153,7 +164,7 @@ fn no_answer(survey: &Survey, id: NodeId) -> Problem {
     let margin = if running == all / 2 + 1 && running < all { " If another voter fails, writes stop." } else { "" };
     let replace = format!(" {}", survey.advice.if_disk_is_lost(id));
     let remedy = format!(
-        "Start it, or check the network. If it has stopped by itself, the last line of its log says why.{}",
+        "Start it, or check its log and the network.{}",
         // That takes a leader.
         if survey.leader().is_some() { &replace } else { "" }
     );
@@ -174,7 +185,11 @@ fn behind(survey: &Survey, id: NodeId) -> Option<Problem> {
     } else {
         return None;
     };
-    Some(Problem::warning(id, format!("Node {id} does not keep up with the leader: {}.", lacks(&lag)), remedy))
+    Some(Problem::warning(
+        id,
+        format!("Node {id} does not keep up with the leader: {}.", text::lag(survey.of_leader()?, id)),
+        remedy,
+    ))
 }
 
 fn differs(status: &NodeStatus, advice: &dyn Advice) -> Option<Problem> {
@@ -190,13 +205,12 @@ fn differs(status: &NodeStatus, advice: &dyn Advice) -> Option<Problem> {
 fn repair(status: &NodeStatus, advice: &dyn Advice, now: u64) -> Option<Problem> {
     let (id, finished) = (status.node, counter(status, "repair.finished"));
     if counter(status, "repair.running") > 0 {
-        let what = format!("Node {id} has found damage, and is being rebuilt from the others.");
+        let what = format!("Node {id} has found corruption, and is being rebuilt from the others.");
         return Some(Problem::warning(id, what, "Keep the other nodes running until that is done."));
     }
-    let what = format!("Node {id} was rebuilt {}, after it had found damage.", words::ago(finished, now));
+    let what = format!("Node {id} was rebuilt {}, after it had found corruption.", words::ago(finished, now));
     let remedy = format!(
-        "Its log says what was damaged. Check its disk, and delete the files that it has set aside once {} shows no \
-         difference.",
+        "Check its log and its disk. Delete the files that it has set aside once {} shows no difference.",
         advice.verify()
     );
     (finished > 0 && now.saturating_sub(finished) < REPAIRED_LATELY).then(|| Problem::warning(id, what, remedy))
@@ -211,22 +225,36 @@ fn not_ready(survey: &Survey, status: &NodeStatus) -> Option<Problem> {
 }
 
 fn disk(status: &NodeStatus) -> Option<Problem> {
-    let (id, free, reserve) = (status.node, counter(status, "disk.free_bytes"), counter(status, "disk.reserved_bytes"));
-    let what = format!("Node {id} is short of space: {} are free, and {} must stay so.", size(free), size(reserve));
-    let remedy = match counter(status, HAS_HISTORY) {
-        0 => "Enlarge its disk, or delete data.",
-        _ => {
-            "Run `raft-node history compact`. If that is not enough, delete keys and compact again, or enlarge its disk."
-        }
+    let (id, reserve) = (status.node, counter(status, "disk.reserved_bytes"));
+    let disk = words::disk(status).filter(|disk| disk.free < reserve.saturating_mul(2))?;
+    let what = match disk.scarce_inodes {
+        Some(inodes) => format!("Node {id} is short of inodes: {inodes} are free."),
+        None => format!("Node {id} is short of space: {} free, {} reserved.", size(disk.free), size(reserve)),
     };
-    (free < reserve.saturating_mul(2)).then(|| Problem::warning(id, what, remedy))
+    let remedy = match remedy_for_other_files(disk, status.metrics.get(STORE_BYTES).copied()) {
+        Some(remedy) => format!("The remedy: {remedy}."),
+        None => format!("{}, or enlarge its disk.", shrink_store(status)),
+    };
+    Some(Problem::warning(id, what, remedy))
+}
+
+fn quota(status: &NodeStatus) -> Option<Problem> {
+    let used = words::quota_usage(status).filter(|used| *used >= QUOTA_NEARLY_USED)?;
+    let what = format!("The store of node {} uses {used} % of its quota. At the quota, puts are refused.", status.node);
+    Some(Problem::warning(status.node, what, format!("{}, or raise the quota.", shrink_store(status))))
+}
+
+fn shrink_store(status: &NodeStatus) -> &'static str {
+    match counter(status, HAS_HISTORY) {
+        0 => "Delete data",
+        _ => "Delete keys and run `raft-node history compact`",
+    }
 }
 
 fn slow_disk(status: &NodeStatus) -> Option<Problem> {
     let id = status.node;
     let what = format!("The disk of node {id} is many times slower than the others, or was so in the last minutes.");
-    let remedy = "The node leaves the leadership to others meanwhile. Look for other users of its disk, and for a limit of \
-                  the volume.";
+    let remedy = "It does not lead meanwhile. Look for other users of its disk, and for a limit of the volume.";
     (counter(status, "disk.slow") > 0).then(|| Problem::warning(id, what, remedy))
 }
 
@@ -250,8 +278,8 @@ fn certificate(status: &NodeStatus, advice: &dyn Advice, now: u64) -> Option<Pro
 fn authority(status: &NodeStatus, now: u64) -> Option<Problem> {
     let id = status.node;
     let end = *status.metrics.get("authority.expires")?;
-    let what = format!("The authority of a certificate of node {id} {}.", words::expiry(end, now));
-    let remedy = "Most TLS clients refuse an expired authority. Replace it, and the certificates that it has signed.";
+    let what = format!("The CA of a certificate of node {id} {}.", words::expiry(end, now));
+    let remedy = "Most TLS clients refuse an expired CA. Replace it, and the certificates that it has signed.";
     (end < now + EXPIRES_SOON).then(|| Problem::warning(id, what, remedy))
 }
 

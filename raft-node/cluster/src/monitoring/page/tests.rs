@@ -53,17 +53,23 @@ fn counters_are_put_into_words_and_only_bad_ones_are_problems() {
     type Counters<'a> = &'a [(&'a str, u64)];
     let disk =
         |free: u64| [("disk.size_bytes", 1 << 30), ("disk.free_bytes", free << 20), ("disk.reserved_bytes", 100 << 20)];
-    let cases: [(Counters<'_>, &str, Option<&str>); 17] = [
-        (&[("authority.expires", NOW + 13 * 86_400)], "expires in 13 days", Some("The authority of")),
+    let cases: [(Counters<'_>, &str, Option<&str>); 23] = [
+        (&[("store.size_bytes", 99), ("store.quota_bytes", 100), ("store.quota_used_bytes", 79)], "(79 % used)", None),
+        (&[("store.quota_bytes", 100), ("store.quota_used_bytes", 85)], "85 % of its quota", Some("raise the quota")),
+        (&[("backup.finished", NOW - 7200)], "<dt>Last backup</dt><dd>2 h ago", None),
+        (&[("backup.finished", 0)], "<dt>Last backup</dt><dd>none from this node", None),
+        (&[&disk(0)[..], &[("disk.scarce_inodes", 9)]].concat(), "only 9 inodes free</dd>", Some("delete other files")),
+        (&[&disk(0)[..], &[("store.size_bytes", 9), ("history.on", 1)]].concat(), "100 % used", Some("other files")),
+        (&[("authority.expires", NOW + 13 * 86_400)], "expires in 13 days", Some("The CA of")),
         (&[("disk.slow", 1)], "many times slower", Some("The disk of node 3")),
         (&[("app.version", 3), ("app.required_version", 2)], "version 3; its state requires 2", None),
-        (&disk(200), "200 MiB of 1024 MiB free", None),
+        (&disk(200), r#"80 % used; 200 MiB of 1024 MiB free<div class="bar"><div style="width: 80%">"#, None),
         (&disk(199), "199 MiB of 1024 MiB free", Some("Node 3 is short of space")),
         (&[("certificate.expires", NOW + 15 * 86_400)], "expires in 15 days", None),
         (
             &[("certificate.expires", NOW + 13 * 86_400)],
             "expires in 13 days",
-            Some("node 3 expires in 13 days. Have its authority"),
+            Some("node 3 expires in 13 days. Have its CA"),
         ),
         (&[("certificate.expires", NOW - 7200)], "expired 2 h ago", Some("node 3 expired 2 h ago")),
         (&[("etcd.certificate.expires", NOW + 13 * 86_400)], "expires in 13 days", Some("etcd port of node 3")),
@@ -115,6 +121,19 @@ fn a_cluster_that_has_lost_the_third_vote_is_not_healthy() {
     let mut survey = healthy();
     survey.own.members.get_mut(&NodeId(3)).unwrap().role = "learner".into();
     only_problem(&survey, "only two voters");
+    survey.own.members.get_mut(&NodeId(1)).unwrap().role = "learner".into();
+    only_problem(&survey, "only one voter");
+}
+
+#[test]
+fn only_a_node_with_data_is_told_of_recovery() {
+    let mut survey = healthy();
+    survey.own.leader = None;
+    survey.others.values_mut().for_each(|answer| *answer = Err(String::new()));
+    for (last_index, is_told) in [(0, false), (100, true)] {
+        survey.own.last_index = last_index;
+        assert_eq!(page(&survey).contains("Builder::survivor"), is_told);
+    }
 }
 
 #[test]
@@ -126,7 +145,7 @@ fn trouble_of_the_leader_is_critical_and_that_of_a_follower_is_not() {
     }
     let mut survey = healthy();
     node(&mut survey, 2).lags.insert(NodeId(3), Lag { entries: 10_001, ..Lag::default() });
-    assert_eq!(only_problem(&survey, "lacks 10001 entries"), Severity::Warning);
+    assert_eq!(only_problem(&survey, "is behind by 10001 entries"), Severity::Warning);
 }
 
 #[test]
@@ -134,7 +153,7 @@ fn a_leader_that_has_stepped_down_is_none_and_two_in_a_term_are_separate_cluster
     let mut survey = healthy();
     let second = node(&mut survey, 3);
     (second.role, second.leader) = ("leader".into(), Some(NodeId(3)));
-    assert_eq!(only_problem(&survey, "Nodes 2 and 3 belong to separate clusters"), Severity::Critical);
+    assert_eq!(only_problem(&survey, "nodes 2 and 3 belong to separate clusters"), Severity::Critical);
     let mut survey = healthy();
     let former = node(&mut survey, 2);
     (former.role, former.leader) = ("follower".into(), None);

@@ -1,8 +1,9 @@
 //! Figures and counters in words.
 
 use raft_node_api::facts::Facts;
-use raft_node_api::facts::names::DIGEST_INDEX;
+use raft_node_api::facts::names::{DIGEST_INDEX, LAST_BACKUP, SCARCE_INODES, STORE_QUOTA, STORE_QUOTA_USED};
 use raft_node_api::protocol::NodeStatus;
+use raft_node_runtime::disk::Disk;
 
 use crate::monitoring::status::links;
 use crate::monitoring::text::size;
@@ -60,10 +61,42 @@ fn short(value: f64) -> String {
     ((value * scale).round() / scale).to_string()
 }
 
-pub(super) fn disk(status: &NodeStatus) -> Option<String> {
-    Some(match *status.metrics.get("disk.size_bytes")? {
-        u64::MAX => "its size is not known".to_owned(),
-        all => format!("{} of {} free", size(counter(status, "disk.free_bytes")), size(all)),
+pub(super) fn disk(status: &NodeStatus) -> Option<Disk> {
+    let scarce_inodes = status.metrics.get(SCARCE_INODES).copied();
+    Some(Disk {
+        size: *status.metrics.get("disk.size_bytes")?,
+        free: counter(status, "disk.free_bytes"),
+        scarce_inodes,
+    })
+}
+
+/// How full the disk is: in words, and in percent if that is known.
+pub(super) fn disk_usage(disk: Disk) -> (String, Option<u64>) {
+    if let Some(inodes) = disk.scarce_inodes {
+        return (format!("only {} free", count(inodes, "inode")), None);
+    }
+    if disk.size == u64::MAX {
+        return ("its size is not known".to_owned(), None);
+    }
+    let used = percent(disk.size.saturating_sub(disk.free), disk.size);
+    (format!("{used} % used; {} of {} free", size(disk.free), size(disk.size)), Some(used))
+}
+
+/// The used part of the store's quota, in percent.
+pub(super) fn quota_usage(status: &NodeStatus) -> Option<u64> {
+    Some(percent(*status.metrics.get(STORE_QUOTA_USED)?, *status.metrics.get(STORE_QUOTA)?))
+}
+
+/// Rounded down.
+fn percent(part: u64, whole: u64) -> u64 {
+    u64::try_from(u128::from(part) * 100 / u128::from(whole.max(1))).unwrap_or(u64::MAX)
+}
+
+/// `None` for a node that sends no backups.
+pub(super) fn backup(status: &NodeStatus, now: u64) -> Option<String> {
+    Some(match *status.metrics.get(LAST_BACKUP)? {
+        0 => "none from this node since its start".to_owned(),
+        finished => ago(finished, now),
     })
 }
 

@@ -255,7 +255,7 @@ fn a_store_that_has_found_damage_fails_and_stays_closed() {
         assert!(store.monitor().check().unwrap_err().is_damage() && store.persist().is_err());
         drop(store);
         let error = try_open(dir.path()).err().expect("it remembers");
-        assert!(error.is_damage() && error.to_string().contains("found earlier"), "{error}");
+        assert!(error.is_damage() && error.to_string().contains("records corruption"), "{error}");
     }
 }
 

@@ -97,7 +97,7 @@ async fn empty_founders_wait_for_the_one_that_is_down_unless_a_cluster_is_asked_
     assert!(!elected);
     eventually("it says for whom it waits", async || {
         two.raft().not_ready().await.unwrap().filter(|why| {
-            why.contains(&format!("waits for node 3 at {}.", site.address(NodeId(3)))) && why.contains("NEW_CLUSTER")
+            why.contains(&format!("waits for node 3 at {};", site.address(NodeId(3)))) && why.contains("NEW_CLUSTER")
         })
     })
     .await;
@@ -157,7 +157,7 @@ async fn a_lone_founder_that_has_lost_its_disk_begins_no_cluster_beside_its_form
     let one = site.builder(Notes::default(), 1, &[1]).start().await.unwrap();
     assert_eq!(one.raft().standing().borrow().kept_out_by, Some(NodeId(2)));
     let why = one.raft().not_ready().await.unwrap().unwrap();
-    assert!(why.contains("is its disk mounted?"), "{why}");
+    assert!(why.contains("disk not mounted?"), "{why}");
     assert_eq!(one.raft().status().await.unwrap().last_log.index.0, 0);
     stop([one, two]).await;
 }

@@ -47,38 +47,36 @@ impl Conflict {
         let why = raft_net::harmless(why);
         let message = match kind {
             ConflictKind::Leads => format!(
-                "{other} leads this cluster, so nothing was changed. A recovery is for a cluster that has lost its \
-                 majority: {}, or stop all other members first",
+                "{other} leads this cluster, so nothing was changed\n\
+                 recovery is for quorum loss: {}, or stop all other members first",
                 advice.start_unrecovered()
             ),
             ConflictKind::GoesOn => format!(
-                "{other} has been recovered or restored already, and goes on in place of this cluster, so nothing was \
-                 changed. Add this node to that cluster with an empty data directory, or stop that cluster first"
+                "{other} has been recovered or restored already, so nothing was changed\n\
+                 add this node to that cluster with an empty data directory, or stop that cluster first"
             ),
             ConflictKind::HasMore(index) => format!(
-                "{other} has entries that this node lacks, up to entry {index}, so nothing was changed. Stop that \
-                 node, and recover it instead. If you recover this node while that one is stopped, those writes are lost"
+                "{other} has entries that this node lacks, up to entry {index}, so nothing was changed\n\
+                 stop that node, and recover it instead: a recovery of this node loses those writes"
             ),
             ConflictKind::LeadsOriginal => format!(
-                "{other} leads a cluster that has or had a member at this node's address, so nothing was restored: \
-                 clients would reach both clusters. To go back to the backup, stop all members first. To give this node \
-                 the cluster's data, {}. For a drill, give the node an address of its own",
+                "{other} leads a cluster with this node's address, so nothing was restored\n\
+                 stop all members first; or to rejoin, {}",
                 advice.fill_empty(own)
             ),
             ConflictKind::HasOriginal => format!(
-                "{other} has data of a cluster that has or had a member at this node's address, so nothing was restored: \
-                 they may be newer than the backup. To keep them, recover that node with {}. To go back to the backup, \
-                 stop all members first",
+                "{other} may have newer data than the backup, so nothing was restored\n\
+                 to keep them, recover that node with {}; otherwise stop all members first",
                 advice.recover()
             ),
             ConflictKind::Refuses => format!(
-                "{other} is alive and may have newer data, but has not told its status ({why}), so nothing was changed. \
-                 Fix the certificates or the secret, or stop that node. If it is no member of this cluster, {}",
+                "{other} is alive, but gives no status ({why}); nothing was changed\n\
+                 fix that or stop that node; if it is no member, {}",
                 advice.assume_lost()
             ),
             ConflictKind::CannotAsk => format!(
-                "this node cannot ask whether the other members are alive ({why}), so nothing was changed. Fix that, or \
-                 make sure that they are stopped, and {}",
+                "this node cannot ask the other members ({why}), so nothing was changed\n\
+                 fix that, or stop them and {}",
                 advice.assume_lost()
             ),
         };

@@ -6,11 +6,11 @@ use super::marker::Marker;
 use super::stored::Stored;
 
 /// Damage that was found in a directory at an earlier time. The directory is refused as long as [`file`](Self::file)
-/// exists.
+/// exists. Delete that file only if the cause is repaired.
 ///
 /// Much damage shows only when the damaged bytes are read. Without this record a restarted node would look sound.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("damage was found earlier: {cause} ({} says so; delete that file only if the cause is repaired)", file.display())]
+#[error("{} records corruption: {cause}", file.display())]
 #[non_exhaustive]
 pub struct Damage {
     /// The record.

@@ -23,7 +23,7 @@ const INTERVAL: Duration = Duration::from_millis(100);
 /// Unlike [`Damage`](crate::Damage) this must not be repaired from the other nodes without a thought: the directory may
 /// hold the only copy of acknowledged writes.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("found earlier: {cause} ({} says so)", file.display())]
+#[error("{} records: {cause}", file.display())]
 #[non_exhaustive]
 pub struct Divergence {
     /// The record.

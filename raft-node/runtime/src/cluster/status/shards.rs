@@ -68,9 +68,8 @@ pub struct Malformed;
 /// Why no client may remove or demote a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "node {node} has a copy of shard {shard}, or should have one, so it cannot be removed or demoted in this way. Run \
-     `raft-node shards remove-node`, which moves its copies first, or `raft-node shards replace-node`. To replace a lost disk \
-     under the same id, start the node with an empty directory and `join(true)`, and run `raft-node member replace {node}`"
+    "node {node} has a copy of shard {shard}, or should have one; use `raft-node shards remove-node` or \
+     `raft-node shards replace-node`, or for a lost disk `raft-node member replace {node}`"
 )]
 pub struct HasCopy {
     pub node: NodeId,

@@ -119,7 +119,7 @@ impl<T: Transport> Host<T> {
         let advice = self.tools.advice;
         match notice {
             Notice::Bound(id) => {
-                tracing::info!(founding = %id, "this node belongs to the cluster with this founding id");
+                tracing::info!(founding = %id, "this node belongs to the cluster with this cluster UUID");
             }
             Notice::Awaits(group, missing) => {
                 let addresses = self.groups.get(&group).map_or_default(|it| it.raft.addresses().borrow().clone());
@@ -127,8 +127,7 @@ impl<T: Transport> Host<T> {
             }
             Notice::SoughtBy(peer) => tracing::error!("{}", advice.is_sought(self.tools.id, peer)),
             Notice::KeptOutBy(peer) => tracing::error!(%peer,
-                "nothing is on the disk, and a cluster that does not admit this node runs at this peer's address: \
-                it begins no cluster"),
+                "this node is empty, and does not bootstrap: a cluster that does not admit it runs at this peer's address"),
             Notice::BarredBy(group, peer) => tracing::error!(group = %group.name(), %peer,
                 "nothing is on the disk, and others know this node with another data directory: it takes no part"),
             Notice::Late => {
@@ -136,7 +135,7 @@ impl<T: Transport> Host<T> {
             }
             Notice::CannotStore(error) => {
                 let dir = self.tools.data_dir.clone().unwrap_or_default();
-                tracing::warn!(dir = %dir.display(), %error, "cannot store the founding id; the node keeps trying");
+                tracing::warn!(dir = %dir.display(), %error, "cannot store the cluster UUID; the node keeps trying");
             }
         }
     }
@@ -189,7 +188,7 @@ impl Rules for TransportRules {
         let own = *self.own.borrow();
         if refuses_peer(own, stated, self.doorkeeper.is_member(peer)) {
             return Err(format!(
-                "node {peer} was started to found a cluster, and is no member of the one that runs here"
+                "node {peer} was started to bootstrap a cluster, and is no member of the one that runs here"
             ));
         }
         Ok(())

@@ -17,16 +17,34 @@ async fn without_a_majority_the_error_says_so() {
     cluster.others(survivor).into_iter().for_each(|id| cluster.kill(id));
     // At first the survivor may still lead, and accept a command that it cannot commit. That one opens the session, so
     // the put itself was never sent.
-    cluster
-        .run("put k v --timeout 5")
-        .assert_says(4, "no leader was found (is there a majority of nodes?) within")
-        .assert_says(4, &format!("node {survivor}: does not lead"));
+    let put = cluster.run("put k v --timeout 5");
+    let said = put.assert_says(4, "no leader was found within").text();
+    assert!(said.contains(&format!("\n  node {survivor}: no quorum without node ")), "{said}");
+    assert!(said.lines().map(|line| line.trim().len()).sum::<usize>() <= 200, "{said}");
     let status = cluster.run("status --json").assert_code(4).json();
     let reachable = status["nodes"].as_array().expect("nodes").iter().filter(|node| node["reachable"] == json!(true));
     assert_eq!(reachable.count(), 1);
     let log = cluster.log(survivor);
     let (_, since_no_leader) = log.rsplit_once("no leader group").expect("it has lost its majority");
     assert_eq!(since_no_leader.matches("campaigning").count(), 1, "{log}");
+    assert!(since_no_leader.contains("campaigning: no leader since this node stepped down"), "{log}");
+
+    cluster.prints(survivor, "writes have stopped at this node: no leader").await;
+    cluster.spawn(cluster.others(survivor)[0]);
+    cluster.prints(survivor, "writes have resumed after").await;
+    assert_eq!(cluster.log(survivor).matches("writes have stopped").count(), 1);
+}
+
+#[tokio::test]
+async fn the_first_node_of_a_new_cluster_is_not_ready_and_is_not_told_to_recover() {
+    let (mut cluster, first) = (Cluster::prepare(3, ""), NodeId(1));
+    cluster.spawn(first);
+    cluster.prints(first, "node started").await;
+    let status = cluster.is_not_ready(first, "no quorum without node 2, 3").await;
+    assert!(!status.not_ready.contains("recover"), "{status:?}");
+    assert!(!cluster.log(first).contains("ready to serve"));
+    cluster.spawn(NodeId(2));
+    cluster.prints(first, "ready to serve clients").await;
 }
 
 /// The command line also finds members that the client's configuration does not name: that is seldom changed when a

@@ -43,7 +43,7 @@ async fn the_log_bypasses_the_page_cache_unless_the_file_says_otherwise() {
         let mut cluster = Cluster::prepare(1, "");
         cluster.edit(NodeId(1), "engine = \"rocksdb\"", &format!("engine = \"journal\"\n{more}"));
         cluster.spawn(NodeId(1));
-        eventually("it is ready", async || cluster.log(NodeId(1)).contains(" ready ")).await;
+        eventually("it has started", async || cluster.log(NodeId(1)).contains("node started")).await;
         let flags = OFlags::WRONLY | OFlags::CREATE | OFlags::DIRECT;
         let is_possible = rustix::fs::open(cluster.dir().join("probe"), flags, Mode::RWXU).is_ok();
         // As the node says when it opens the log, before a disk could refuse a write.

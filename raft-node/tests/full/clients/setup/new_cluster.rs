@@ -83,7 +83,7 @@ fn a_first_start_that_fails_or_is_cut_short_can_be_repeated() {
     let ports = shell.init(1);
     let (serve, marker) = ("serve --config out/node-1/node.toml", shell.path("out/node-1/data/NEW_CLUSTER"));
     shell.run("new-cluster --config out/node-1/node.toml").assert_code(0);
-    shell.run(&format!("{serve} --check")).assert_says(0, "begin a cluster with the voters 1");
+    shell.run(&format!("{serve} --check")).assert_says(0, "bootstrap a cluster with the voters 1");
     assert_eq!(names(marker.parent().unwrap()), ["NEW_CLUSTER"]);
     let taken = UdpSocket::bind(("127.0.0.1", ports[0])).unwrap();
     shell.run(serve).assert_says(1, &ports[0].to_string());
@@ -91,7 +91,7 @@ fn a_first_start_that_fails_or_is_cut_short_can_be_repeated() {
     assert!(marker.exists());
     let node = shell.serve(serve);
     shell.eventually_says("put k kept --config out/client/client.toml", "revision");
-    shell.run(&format!("{serve} --check")).assert_says(0, "go on with the data");
+    shell.run(&format!("{serve} --check")).assert_says(0, "continue with the data");
     drop(node);
     // As after a crash just before the file is deleted.
     File::create_new(&marker).unwrap();
@@ -108,7 +108,7 @@ fn a_node_with_join_deletes_a_request_for_a_cluster_and_takes_none() {
     shell.run(&format!("{serve} --check")).assert_says(0, "wait to be added");
     fs::create_dir(shell.path("var")).unwrap();
     File::create_new(shell.path("var/NEW_CLUSTER")).unwrap();
-    shell.run(&format!("{serve} --check")).assert_says(0, "begin a cluster");
+    shell.run(&format!("{serve} --check")).assert_says(0, "bootstrap a cluster");
     let _node = shell.serve(&format!("{serve} --join"));
     shell.eventually_says("status --config out/client/client.toml", "belongs to no cluster yet");
     shell.run("new-cluster --config out/client/client.toml").assert_says(1, "no node is an initial member");

@@ -476,14 +476,14 @@ async fn founders_form_a_cluster_only_with_those_that_restore_the_same_snapshot(
     two.put("third").await;
     assert!(one.has("second").await && one.has("third").await);
     for member in [one, three] {
-        cluster.prints(member.node, "they have begun with different data").await;
+        cluster.prints(member.node, "bootstrapped with different data").await;
     }
     assert_eq!(three.metric("etcd_server_has_leader").await, Some(0));
 
     cluster.kill(three.node);
     fs::remove_dir_all(three.dir(&cluster)).unwrap();
     cluster.spawn_member(three, &initial(&founders));
-    cluster.prints(three.node, "they have begun with different data").await;
+    cluster.prints(three.node, "bootstrapped with different data").await;
     cluster.kill(three.node);
     fs::remove_dir_all(three.dir(&cluster)).unwrap();
     restore(&cluster, "second.db", three, &founders);

@@ -52,10 +52,10 @@ async fn each_line_of_json_has_the_fields_of_etcd_beside_ours() {
     assert!(log.contains(r#"{"level":"warn","ts":"2"#) && log.contains(r#""caller":"cli/as_etcd.rs:"#), "{log}");
     for line in log.lines() {
         let fields: Value = serde_json::from_str(line).unwrap();
-        for name in ["level", "ts", "caller", "msg", "timestamp", "target"] {
+        for name in ["level", "ts", "caller", "msg", "target"] {
             assert!(fields[name].as_str().is_some_and(|text| !text.is_empty()), "{name} in {line}");
             assert_eq!(line.matches(&format!("\"{name}\":")).count(), 1, "{name} in {line}");
         }
-        assert_eq!(fields["msg"], fields["message"]);
+        assert!(fields.get("message").is_none() && fields.get("timestamp").is_none(), "doubled in {line}");
     }
 }

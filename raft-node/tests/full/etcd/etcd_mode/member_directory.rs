@@ -229,7 +229,7 @@ async fn a_lone_member_is_forced_to_go_on_from_a_slow_copy_with_a_higher_revisio
     fs::copy(files.join("log.mark"), copy.join("log.mark")).unwrap();
     fs::remove_dir_all(&files).and_then(|()| fs::rename(copy, &files)).unwrap();
 
-    member.refuses(&cluster, "", "also accepts a copy").await;
+    member.refuses(&cluster, "", "docs/server/corruption.md").await;
     cluster.start_member(member, "--force-new-cluster").await;
     cluster.prints(member.node, "the log lacks its end").await;
     assert!(member.has("kept").await && !member.has("later").await);

@@ -124,8 +124,8 @@ async fn one_member_goes_on_alone_with_force_new_cluster() {
     assert!(one.has("a").await && listing(&cluster, one, two).await.is_none());
     assert_ne!(one.api().cluster_id().await, before);
     for _ in 0..2 {
-        let output = two.refuses(&cluster, "", "was recovered from this cluster").await;
-        assert!(output.contains("Keep its files") && !output.contains("`raft-node "), "{output}");
+        let output = two.refuses(&cluster, "", "was recovered or restored without this node").await;
+        assert!(output.contains("keep its files") && !output.contains("`raft-node "), "{output}");
     }
     fs::remove_dir_all(two.dir(&cluster)).unwrap();
     admit(&mut cluster, one, two).await;
@@ -143,7 +143,7 @@ async fn a_forced_copy_from_before_the_cluster_grew_stops_the_later_members() {
     cluster.kill(one.node);
     cluster.start_member(one, "--data-dir copy --force-new-cluster").await;
     assert_eq!(cluster.ended(two.node).code(), Some(1));
-    assert!(cluster.log(two.node).contains("was recovered from this cluster"));
+    assert!(cluster.log(two.node).contains("was recovered or restored without this node"));
 }
 
 #[tokio::test]

@@ -126,7 +126,7 @@ async fn emptied_founders_of_a_restored_cluster_end_instead_of_beginning_another
     for member in [one, two] {
         assert_eq!(cluster.ended(member.node).code(), Some(1));
         let output = cluster.log(member.node);
-        assert!(output.contains("has no data, and begins no cluster") && !output.contains("became leader"), "{output}");
+        assert!(output.contains("does not admit this empty member") && !output.contains("became leader"), "{output}");
     }
 }
 
@@ -331,8 +331,8 @@ async fn a_founder_that_lists_only_itself_begins_anew_without_its_disk_and_ends_
     assert!(cluster.is_running(founder.node));
     cluster.spawn_member(third, "");
     assert_eq!(cluster.ended(founder.node).code(), Some(1));
-    assert!(cluster.log(founder.node).contains("was its disk lost?"));
-    let again = founder.refuses(&cluster, "", "was its disk lost?").await;
+    assert!(cluster.log(founder.node).contains("has it as a member"));
+    let again = founder.refuses(&cluster, "", "has it as a member").await;
     assert!(!again.contains("API is served"));
 
     cluster.start_member(founder, "--data-dir disk").await;
@@ -345,7 +345,7 @@ async fn a_cluster_that_adds_the_url_of_another_by_mistake_does_not_stop_that() 
     cluster.start_member(caller, "").await;
     cluster.start_member(called, "").await;
     caller.ctl(&cluster, &format!("member add m2 --peer-urls {}", called.url())).await;
-    cluster.prints(called.node, "founded with different members").await;
+    cluster.prints(called.node, "bootstrapped with different members").await;
     rejects_more_than(called, 2).await;
     assert!(cluster.is_running(called.node));
     assert_eq!(caller.metric("raft_voters").await, Some(1));

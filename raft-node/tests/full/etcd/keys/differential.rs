@@ -148,7 +148,7 @@ async fn long_reads_beside_writes_flushes_compactions_and_a_restore_get_the_repl
     let disturb = async {
         eventually("the follower restores a snapshot", async || {
             write().await;
-            let has_restored = log_has(&cluster, follower, "has taken over a snapshot") > 0;
+            let has_restored = log_has(&cluster, follower, "has installed a snapshot") > 0;
             if !has_restored {
                 cluster.pause(follower);
                 let compactions = log_has(&cluster, leader, "the log is compacted");

@@ -137,7 +137,12 @@ async fn a_revoked_client_loses_its_connection_and_both_ports() {
     fs::copy(cluster.path("out/ca/crl.pem"), cluster.path("out/node-1/crl.pem")).unwrap();
     eventually("its open connection ends", async || shop.range(one("a")).await.err()).await;
     secured.prints("the certificate was replaced").await;
-    cluster.run("get a --config shop/client.toml").assert_says(4, "revoked");
+    let begin = std::time::Instant::now();
+    for command in ["get a", "put a stolen"] {
+        let refused = cluster.run(&format!("{command} --config shop/client.toml --timeout 60s"));
+        refused.assert_says(1, "the cluster refuses this client").assert_says(1, "revoked");
+    }
+    assert!(begin.elapsed().as_secs() < 30, "it has waited for its timeout");
     secured.prints("audit: connection refused").await;
     secured.admin().put("a", "later").await.unwrap();
     cluster.run("get a --config out/client/client.toml").assert_says(0, "later");
@@ -354,7 +359,7 @@ async fn a_reload_warns_of_a_missing_host_and_an_expired_authority_as_the_check_
         secured.cluster.run("serve --config out/node-1/node.toml --check").assert_says(0, warning);
     }
     let has = async |path: &str, words: &str| Http::get(metrics, path).await.text().await.contains(words);
-    eventually("health tells", async || has("/health", "the authority of that port's certificate").await).await;
+    eventually("health tells", async || has("/health", "the CA of that port's certificate").await).await;
     assert!(has("/metrics", "raft_authority_expiry_timestamp_seconds 1609459200").await);
 }
 

@@ -118,7 +118,7 @@ async fn a_copy_whose_store_names_a_file_of_a_later_flush_is_recovered_from_its_
     put(&cluster, id, "after").await;
     let manifest = format!("kv/{}", fs::read_to_string(older.join("kv/CURRENT")).unwrap().trim());
     as_if_copied_slowly(&mut cluster, id, &older, &[&manifest, "log", "log.mark"]);
-    cluster.run_on(id, "serve").assert_says(1, "also accepts a copy");
+    cluster.run_on(id, "serve").assert_says(1, "docs/server/corruption.md");
     cluster.run_on(id, "recover --force").assert_code(0);
     cluster.restart(id).await;
     assert!(has(&cluster, id, "before").await && has(&cluster, id, "after").await);

@@ -52,7 +52,7 @@ async fn a_node_with_another_history_stops_and_status_fails_until_it_is_removed(
     are_found_equal(&cluster, &[second, third]).await;
 
     cluster.spawn(first);
-    stops_for_good(&mut cluster, first, "histories differ");
+    stops_for_good(&mut cluster, first, "divergence");
     let kept = cluster.file(first, "data");
     assert!(kept.join("DIVERGED").exists() && !kept.join("DAMAGED").exists() && !kept.join("kv/DAMAGED").exists());
     cluster.run_on(first, "backup backup").assert_code(1);

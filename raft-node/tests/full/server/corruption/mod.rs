@@ -20,8 +20,11 @@ fn does_not_start(cluster: &mut Cluster, id: NodeId, cause: &str) {
         }
         assert_eq!(cluster.ended(id).code(), Some(1));
         let log = cluster.log(id);
-        let said = log.lines().rfind(|line| line.starts_with("error: ")).unwrap_or_default();
-        assert!(said.contains(cause) && said.contains(&format!("member remove {id}")), "{said}");
+        let said = log.rsplit_once("\nerror: ").unwrap_or_default().1;
+        let (first, remedy) = said.split_once('\n').unwrap_or_default();
+        let is_divergence = cause == "divergence";
+        let wanted = if is_divergence { "keep its files".to_owned() } else { format!("member replace {id}") };
+        assert!(first.contains(cause) && remedy.contains(&wanted), "{said}");
     }
 }
 

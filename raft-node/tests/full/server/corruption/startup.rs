@@ -83,7 +83,8 @@ async fn a_node_does_not_start_without_any_one_table_file_of_its_store() {
         cluster.spawn_in(id, &limited);
         assert_eq!(cluster.ended(id).code(), Some(1));
         let (log, name) = (cluster.log(id), table.file_name().unwrap().to_string_lossy().into_owned());
-        assert!(log.lines().last().is_some_and(|said| said.contains(&name) && said.contains("member remove")), "{log}");
+        let said = log.rsplit_once("\nerror: ").unwrap_or_default().1;
+        assert!(said.contains(&name) && said.contains("member replace"), "{log}");
         fs::rename(aside, table).unwrap();
     }
 }
@@ -108,11 +109,11 @@ async fn a_service_manager_can_tell_damage_from_other_failures() {
     let (mut cluster, id) = (Cluster::start(1).await, NodeId(1));
     let serve = "serve --damage-exit-code 65";
     let said = cluster.run_on(id, serve).assert_code(1).text();
-    assert!(!said.contains("member remove"), "the directory is only in use: {said}");
+    assert!(!said.contains("member replace"), "the directory is only in use: {said}");
     let data = cluster.file(id, "data");
     fs::rename(data.join("log"), data.with_extension("moved")).unwrap();
     assert_eq!(cluster.ended(id).code(), Some(1));
-    cluster.run_on(id, serve).assert_says(65, "member remove 1");
+    cluster.run_on(id, serve).assert_says(65, "member replace 1");
 }
 
 #[tokio::test]
@@ -228,10 +229,10 @@ async fn is_contradicted(is_flushed: bool) {
     }
     cluster.client().put(b"owner", b"bob").await.unwrap();
     cluster.spawn(first);
-    stops_for_good(&mut cluster, first, "histories differ");
+    stops_for_good(&mut cluster, first, "divergence");
     assert!(!cluster.file(first, "data").join("DAMAGED").exists(), "it must not be repaired");
     cluster.run("status --timeout 3s").assert_says(1, "node 1 differs from node ");
-    assert!(cluster.log(first).contains("does not repair itself: there are two histories"));
+    assert!(cluster.log(first).contains("does not repair itself: the logs have diverged"));
     if is_flushed {
         cluster.run_on(first, "backup --stale backup").assert_code(0);
         assert!(fs::read(cluster.dir().join("backup")).unwrap().windows(5).any(|bytes| bytes == b"alice"));

@@ -60,7 +60,10 @@ async fn one_is_left(kept: u64) {
     fs::rename(&aside, cluster.file(other, "data")).expect("renamed");
     cluster.restart(other).await;
     cluster.is_not_ready(other, "separate clusters").await;
-    assert!(!cluster.ended(other).success() && cluster.log(other).contains("was recovered from this cluster"));
+    assert!(!cluster.ended(other).success() && cluster.log(other).contains("was recovered or restored without"));
+    // A service manager must not restart it for ever, although it has recorded nothing.
+    assert!(!cluster.file(other, "data").join("DIVERGED").exists());
+    cluster.run_on(other, "serve --damage-exit-code 65").assert_says(65, "split brain");
     assert!(cluster.file(other, "data").join("log").exists());
     cluster.client().put(b"k", b"2").await.expect("it goes on alone");
     cluster.wipe(other);

@@ -92,7 +92,7 @@ async fn a_learner_with_an_emptied_disk_is_to_be_removed_first() {
         .run(&format!("member add 2 {address}"))
         .assert_says(1, "another data directory")
         .assert_says(1, "raft-node member replace 2");
-    cluster.is_not_ready(NodeId(2), "`raft-node member remove 2`, then `raft-node member add 2 ADDRESS`").await;
+    cluster.is_not_ready(NodeId(2), "run `raft-node member replace 2`").await;
     cluster.run("member remove 2").assert_code(0);
     // By now it may know that it was removed.
     cluster.is_not_ready(NodeId(2), "`raft-node member add 2 ADDRESS`").await;

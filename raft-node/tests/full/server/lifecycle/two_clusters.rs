@@ -26,9 +26,7 @@ async fn a_backup_is_restored_beside_a_leader_only_at_another_address() {
     back_up(&cluster, id).await;
     cluster.kill(id);
     cluster.wipe(id);
-    cluster
-        .run_on(id, "restore backup")
-        .assert_says(1, "leads a cluster that has or had a member at this node's address");
+    cluster.run_on(id, "restore backup").assert_says(1, "leads a cluster with this node's address");
     assert!(!cluster.file(id, "data").exists());
 
     let client = cluster.client();
@@ -40,7 +38,7 @@ async fn a_backup_is_restored_beside_a_leader_only_at_another_address() {
     client.add_node(id, cluster.address(id));
     let refused = eventually("the client compares the clusters", async || {
         let outcome = client.read_at(id, bytes::Bytes::new(), Consistency::Stale).await;
-        Some(outcome.expect_err("it is of another cluster").to_string()).filter(|why| why.contains("founding id"))
+        Some(outcome.expect_err("it is of another cluster").to_string()).filter(|why| why.contains("cluster UUID"))
     })
     .await;
     assert!(refused.contains("belongs to a separate cluster"), "{refused}");
@@ -60,7 +58,7 @@ async fn a_client_follows_a_restore_but_not_a_cluster_that_began_anew() {
     cluster.leader().await;
     cluster.client().put(b"k", b"empty").await.expect("written");
     let refused = value(&client).await.expect_err("it is another cluster").to_string();
-    assert_eq!(refused.matches("founding id").count(), 2, "{refused}");
+    assert_eq!(refused.matches("cluster UUID").count(), 2, "{refused}");
 
     for _ in 0..2 {
         cluster.kill(id);

@@ -85,8 +85,8 @@ async fn a_node_with_an_emptied_disk_is_refused_until_it_is_added_anew() {
     cluster.wipe(lost);
     cluster.restart(lost).await;
     let remedy = format!("`raft-node member remove {lost}`");
-    cluster.is_not_ready(lost, &remedy).await;
-    eventually("it logs what to do", async || cluster.log(lost).contains("raft-node member remove")).await;
+    cluster.is_not_ready(lost, &format!("`raft-node member replace {lost}`")).await;
+    eventually("it logs what to do", async || cluster.log(lost).contains("raft-node member replace")).await;
     cluster
         .run(&format!("member add {lost} {}", cluster.address(lost)))
         .assert_says(1, &format!("run `raft-node member replace {lost}`"));
@@ -151,7 +151,7 @@ async fn who_was_added_later_knows_which_the_founders_are() {
     std::fs::write(cluster.file(lost, "toml"), everybody).expect("writable");
     cluster.restart(lost).await;
     let status = has_status(&cluster.client(), lost, "it is refused", |it| it.refusals.contains_key(&late)).await;
-    assert!(status.not_ready.contains(&format!("`raft-node member remove {lost}`")), "{status:?}");
+    assert!(status.not_ready.contains(&format!("`raft-node member replace {lost}`")), "{status:?}");
 }
 
 /// A node that joins is found by the next leader, too. When the leader that has added it dies, it knows at most that

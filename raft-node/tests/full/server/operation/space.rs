@@ -193,7 +193,7 @@ async fn a_leader_whose_disk_is_filled_by_others_hands_over_and_is_well_again_wh
     let client = start(&mut cluster, [48, 2048, 2048]).await;
     cluster.lead(&client, id).await;
     let ballast = leave_free(&cluster, id, 6);
-    has_health(address, 503, "the others go on").await;
+    has_health(address, 503, "the others continue").await;
     client.put(b"k", b"v").await.expect("another node leads");
     assert_ne!(cluster.leader().await, id);
     fs::remove_file(ballast).unwrap();

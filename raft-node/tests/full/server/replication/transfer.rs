@@ -65,7 +65,7 @@ async fn a_leader_that_is_told_to_stop_hands_over_first() {
     assert!(cluster.terminate(leader).success());
     load.progress(WRITERS).await;
     let log = cluster.log(leader);
-    assert!(log.contains("handing over") && log.contains("stepped down"), "{log}");
+    assert!(log.contains("transferring leadership") && log.contains("stepped down"), "{log}");
     println!("longest pause {:?}", load.verify(&cluster.client()).await.longest_pause());
 }
 
