@@ -84,7 +84,6 @@ async fn a_node_with_an_emptied_disk_is_refused_until_it_is_added_anew() {
     cluster.kill(lost);
     cluster.wipe(lost);
     cluster.restart(lost).await;
-    let remedy = format!("`raft-node member remove {lost}`");
     cluster.is_not_ready(lost, &format!("`raft-node member replace {lost}`")).await;
     eventually("it logs what to do", async || cluster.log(lost).contains("raft-node member replace")).await;
     cluster
