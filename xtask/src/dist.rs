@@ -5,6 +5,7 @@
 mod debian;
 mod image;
 mod licences;
+mod manual;
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -34,10 +35,10 @@ const SYSTEMD: [(&str, &str); 3] = [
 
 /// Packages raft-node as a tarball, a .deb and a container image, in target/dist.
 ///
-/// The first two have the stripped program, a systemd unit, man pages, completions, alert rules, a dashboard, the
-/// manual and the licences. The maintainer of the .deb is taken from the variables DEBFULLNAME and DEBEMAIL, or else from
-/// git's configuration. The image is an OCI archive that takes the place of etcd's. debhelper, umoci and skopeo are
-/// installed if they are missing.
+/// The first two have the stripped program, a systemd unit, man pages, completions, alert rules, a dashboard, manifests
+/// for Kubernetes and Compose, the manual and the licences. The maintainer of the .deb is taken from the variables
+/// DEBFULLNAME and DEBEMAIL, or else from git's configuration. The image is an OCI archive for those manifests, and can
+/// replace etcd's image. debhelper, umoci and skopeo are installed if they are missing.
 ///
 /// For this machine's platform the program is that of `cargo xtask pgo`, which takes about half an hour on two cores.
 #[derive(clap::Args)]
@@ -143,11 +144,12 @@ fn collect(program: &Path, usr: &Path, cross: Option<&Cross>) -> Result<()> {
     for name in ["alerts.yml", "dashboard.json"] {
         copy(&template("monitoring").join(name), &usr.join("share/raft-node").join(name))?;
     }
-    let pages = [files(&root.join("docs"))?, files(&root.join("docs/plots"))?].concat();
-    let others = ["README.md", "CHANGELOG.md", "LICENSE-APACHE", "LICENSE-MIT"].map(|name| root.join(name));
-    for file in pages.iter().chain(&others) {
-        copy(file, &usr.join(DOC).join(file.strip_prefix(&root)?))?;
+    for name in ["kubernetes", "compose"] {
+        for file in files_below(&template(name))? {
+            copy(&file, &usr.join("share/raft-node").join(name).join(file.strip_prefix(template(name))?))?;
+        }
     }
+    manual::package(&root, &usr.join(DOC))?;
     write(&usr.join(DOC).join("THIRD-PARTY"), &licences::of_libraries(cross)?)
 }
 
@@ -176,9 +178,27 @@ fn template(name: &str) -> PathBuf {
 
 /// The files directly in `dir`, sorted.
 fn files(dir: &Path) -> Result<Vec<PathBuf>> {
+    let mut paths = entries(dir)?;
+    paths.retain(|path| path.is_file());
+    Ok(paths)
+}
+
+/// The files in `dir` and in all directories below it, sorted.
+fn files_below(dir: &Path) -> Result<Vec<PathBuf>> {
+    let mut paths = Vec::new();
+    for path in entries(dir)? {
+        if path.is_dir() {
+            paths.extend(files_below(&path)?);
+        } else {
+            paths.push(path);
+        }
+    }
+    Ok(paths)
+}
+
+fn entries(dir: &Path) -> Result<Vec<PathBuf>> {
     let paths = fs::read_dir(dir).and_then(|entries| entries.map(|entry| Ok(entry?.path())).collect());
     let mut paths: Vec<PathBuf> = paths.with_context(|| format!("cannot read {}", dir.display()))?;
-    paths.retain(|path| path.is_file());
     paths.sort();
     Ok(paths)
 }
