@@ -6,7 +6,6 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, Result, ensure};
 
 use crate::files;
-use crate::steal::Steal;
 use crate::trials::Outcome;
 
 /// The trial whose figures the README must show, whose plot the page has, and whose machine is that of the page.
@@ -45,16 +44,18 @@ fn tables(outcome: &Outcome) -> Vec<String> {
 
 /// The figures for a page that names the `machine` of its figures, if it does.
 fn for_page(outcome: &Outcome, machine: Option<&str>) -> String {
-    let text = format!("{}\n\n- {}", tables(outcome).join("\n\n"), outcome.notes().join("\n- "));
+    let mut notes = outcome.method();
+    if outcome.is_noisy() {
+        notes.push("the machine was noisy".to_owned());
+    }
+    let text = format!("{}\n\n- {}", tables(outcome).join("\n\n"), notes.join("\n- "));
     let own = outcome.machine.to_string();
     if machine == Some(&own) { text } else { format!("{text}\n{OTHER_MACHINE}{own}") }
 }
 
 /// The README shows only the first table, and of the notes only that the machine was noisy.
 fn for_readme(outcome: &Outcome) -> String {
-    let has_warning = outcome.notes().iter().any(|note| note.starts_with("warning: "));
-    let is_disturbed = has_warning || outcome.stolen_percent.is_some_and(Steal::disturbs);
-    let noise = if is_disturbed { " of a noisy machine" } else { "" };
+    let noise = if outcome.is_noisy() { " of a noisy machine" } else { "" };
     format!("{}\n\nMeasured on {} cores{noise}.", tables(outcome)[0], outcome.machine.cores)
 }
 
@@ -149,6 +150,7 @@ fn unpadded(table: &comfy_table::Table) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::steal::Steal;
     use crate::trials::{etcd_api, writes};
 
     const PAGE: &str = include_str!("../../docs/performance.md");
@@ -221,7 +223,8 @@ mod tests {
         let [page, readme] = ["performance.md", "README.md"].map(|name| read(&dir.path().join(name)).unwrap());
         let header = page.lines().find(|line| line.starts_with("| load |")).unwrap();
         assert!([PAGE, README, &readme].iter().all(|text| text.contains(header)), "{header}");
-        assert!(page.contains("the host took 9.0 %") && !readme.contains("the host took"));
+        let figures = marked(&page, &begin_of("etcd-api")).unwrap();
+        assert!(figures.ends_with("- the machine was noisy") && !figures.contains("the host took"), "{figures}");
         assert_eq!(page.matches("another processor").count(), 1);
         for trial in ["log", "core"] {
             let figures = marked(&page, &format!("{BEGIN_OF_TRIAL}{trial} -->")).unwrap();

@@ -115,7 +115,7 @@ impl Grid {
         self.notes.iter().for_each(|note| outcome.note(note));
         let disturbed = self.all().filter(|one| one.foreign_cpu.is_some_and(|share| share > DISTURBED)).count();
         if disturbed > 0 {
-            outcome.note(format!(
+            outcome.warn(format!(
                 "warning: in {disturbed} of {} repetitions the host and other programs had more than {:.0} % of the machine",
                 self.all().count(),
                 DISTURBED * 100.0

@@ -134,7 +134,7 @@ pub(crate) fn run(command: &Trial) -> Result<()> {
         outcome.commit += pgo::MARK;
         outcome.variant(pgo::VARIANT);
     }
-    machine::warning().into_iter().for_each(|warning| outcome.note(warning));
+    machine::warning().into_iter().for_each(|warning| outcome.warn(warning));
     println!("{}", outcome.render());
     baseline.iter().for_each(|baseline| println!("{}", outcome.beside(baseline)));
     let (path, pictures) = outcome.save(&stage.out)?;

@@ -42,6 +42,9 @@ pub(crate) struct Outcome {
     pub(super) samples: Samples,
     #[serde(default)]
     notes: Vec<String>,
+    /// Why the figures may say little about the build.
+    #[serde(default)]
+    warnings: Vec<String>,
     /// What fails the trial.
     #[serde(default)]
     failures: Vec<String>,
@@ -101,6 +104,11 @@ impl Outcome {
         self.notes.push(note.into());
     }
 
+    /// Adds a reason to doubt the figures.
+    pub(super) fn warn(&mut self, warning: impl Into<String>) {
+        self.warnings.push(warning.into());
+    }
+
     /// Says what the columns of the table mean.
     pub(super) fn legend(&mut self, legend: &str) {
         self.legend = Some(legend.to_owned());
@@ -148,12 +156,22 @@ impl Outcome {
         self.rows.iter().filter_map(|row| Some(row.get(at?)?.as_str())).collect()
     }
 
+    /// How the figures were measured: the settings, and the remarks. One line each.
+    pub(crate) fn method(&self) -> Vec<String> {
+        let settings: Vec<String> = self.settings.iter().map(|(name, value)| format!("{name}: {value}")).collect();
+        [&[settings.join("; ")], &self.notes[..]].concat()
+    }
+
+    /// Whether there is a reason to doubt the figures.
+    pub(crate) fn is_noisy(&self) -> bool {
+        !self.warnings.is_empty() || self.stolen_percent.is_some_and(Steal::disturbs)
+    }
+
     /// What a reader must know to judge the figures, apart from the machine. One line each.
     pub(crate) fn notes(&self) -> Vec<String> {
-        let settings: Vec<String> = self.settings.iter().map(|(name, value)| format!("{name}: {value}")).collect();
-        let mut notes = vec![settings.join("; ")];
+        let mut notes = self.method();
         notes.extend(self.stolen_percent.map(|steal| steal.to_string()));
-        notes.extend(self.notes.iter().cloned());
+        notes.extend(self.warnings.iter().cloned());
         notes
     }
 
