@@ -15,13 +15,13 @@ use crate::tls::revocation::RevocationList;
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct TlsFiles {
-    /// Certificate of the authority, PEM.
+    /// The certificates of the trusted CAs, in PEM.
     pub ca: PathBuf,
-    /// Own certificate, PEM.
+    /// The holder's certificate, with any intermediate ones, in PEM.
     pub cert: PathBuf,
-    /// Key of the own certificate, PEM.
+    /// The private key of `cert`, in PEM.
     pub key: PathBuf,
-    /// Revocation lists, PEM or DER.
+    /// One or more CRLs, in PEM or DER, as `raft-node cert revoke` writes them.
     pub crl: Option<PathBuf>,
 }
 

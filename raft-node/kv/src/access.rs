@@ -9,9 +9,11 @@ use serde::Deserialize;
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Access {
-    /// Clients that may change the membership, transfer leadership and have snapshots made. Absent: only `admin`.
+    /// The only clients that may change the membership, transfer leadership, ask for snapshots and backups, and manage
+    /// users and roles. Without this list, only `admin` may. With an empty list, no client may. A node's own
+    /// certificate needs no entry.
     pub administrators: Option<BTreeSet<String>>,
-    /// Clients that may neither write nor administer the cluster.
+    /// The clients that may only read, even if they are listed as administrators.
     pub readers: BTreeSet<String>,
 }
 

@@ -8,11 +8,11 @@ use std::process::ExitCode;
 
 use clap::builder::{PathBufValueParser, TypedValueParser as _};
 use clap::error::{ContextKind, ContextValue, ErrorKind};
-use clap::{Arg, Command, CommandFactory as _, Error, FromArgMatches as _};
+use clap::{Arg, Command, Error, FromArgMatches as _};
 use raft_node::config::flags::{Variables, check_path, is_key_material, is_stream};
 use raft_node_cluster::monitoring::text::one_line;
 
-use super::{Cli, ServeArgs, output};
+use super::{Cli, ServeArgs, grammar, output};
 
 /// The variables that stand in for flags whose values are checked.
 const VARIABLES: [&str; 10] = [
@@ -36,7 +36,7 @@ pub(super) fn parse(arguments: &[OsString]) -> Result<Cli, Error> {
     if has_secret && !matches!(command, "put" | "cas" | "get" | "delete" | "scan") {
         return Err(misplaced_secret());
     }
-    let matches = adapted(Cli::command()).try_get_matches_from(arguments);
+    let matches = adapted(grammar::command()).try_get_matches_from(arguments);
     matches.and_then(|matches| Cli::from_arg_matches(&matches)).and_then(configured).map_err(|mut error| {
         if has_secret || VARIABLES.iter().filter_map(std::env::var_os).any(|value| is_secret(&value)) {
             return misplaced_secret();
@@ -187,7 +187,7 @@ mod tests {
 
     #[test]
     fn the_version_names_all_protocols() {
-        let printed = Cli::command().try_get_matches_from(["raft-node", "--version"]).unwrap_err().to_string();
+        let printed = grammar::command().try_get_matches_from(["raft-node", "--version"]).unwrap_err().to_string();
         let version = env!("CARGO_PKG_VERSION");
         let expected = format!("raft-node {version} (protocols raft/12, raft-client/2, raft-forward/2)");
         assert!(printed.starts_with(&expected), "{printed}");
@@ -263,6 +263,6 @@ mod tests {
 
     #[test]
     fn the_command_line_is_consistent() {
-        adapted(Cli::command()).debug_assert();
+        adapted(grammar::command()).debug_assert();
     }
 }

@@ -1,9 +1,12 @@
 //! The list of commands, with the texts of `--help`.
 
+mod examples;
+pub(super) mod groups;
+
 use std::ffi::OsString;
 use std::path::PathBuf;
 
-use clap::{Parser, Subcommand};
+use clap::{CommandFactory as _, Parser, Subcommand};
 
 use super::args::{
     BackupArgs, CasArgs, CertCommand, ClientArgs, DeleteArgs, GetArgs, OfflineArgs, PutArgs, RecoverArgs, RestoreArgs,
@@ -17,7 +20,12 @@ use super::new_cluster::NewClusterArgs;
 use super::shards_admin::ShardsArgs;
 use super::{VERSION, backup, history, import, lock, upgrade, verify, watch};
 
-/// A node of a replicated key-value store, and the tools to talk to it.
+/// The whole command line, for the parser, `--help`, the man pages, the completions and the reference.
+pub(super) fn command() -> clap::Command {
+    groups::apply(examples::apply(Cli::command()))
+}
+
+/// A replicated key-value server, and the tools to use and operate it
 #[derive(Debug, Parser)]
 #[command(name = "raft-node", version = VERSION.as_str(), after_help = EXIT_CODES, disable_help_subcommand = true)]
 pub(super) struct Cli {
@@ -29,120 +37,134 @@ pub(super) struct Cli {
 pub(super) enum Command {
     /// Run a cluster on this machine until Ctrl-C, to try things out
     ///
-    /// When it serves, the line `RAFT_CLIENT_CONFIG=PATH` is printed. With this variable, the other commands talk to it.
+    /// Once the cluster serves, the command prints `RAFT_CLIENT_CONFIG=PATH`. Export that variable for the other commands.
     Dev(DevArgs),
-    /// Write certificates and a ready folder for each node of a new cluster, and one for its client
+    /// Write certificates and configuration for the nodes and the client of a new cluster
     ///
-    /// The folders work wherever they are moved or copied, and nothing in them has to be changed later. The nodes wait until
-    /// `raft-node new-cluster` bootstraps them. Each node serves its metrics on loopback, 2063 ports above its own port: at
-    /// 9464 for 7401.
+    /// Each node and the client get a directory, which works wherever it is copied. The nodes wait until
+    /// `raft-node new-cluster` bootstraps the cluster. Each node serves its metrics on loopback, 2063 ports above its own
+    /// port: at 9464 for 7401.
     Init(InitArgs),
-    /// Bootstrap a cluster of nodes that have no data
-    ///
-    /// With an administrator's client file, it asks all initial members, which must be running, and returns when they have
-    /// a leader. If a node has a cluster already, nothing is changed, and the exit code is 7.
-    ///
-    /// With a node's file, it writes the file `NEW_CLUSTER` into that node's data directory. The node acts on that at once, or
-    /// at its next start. Run this form for each initial member. A member that is started as etcd, and waits for one that is
-    /// down, needs only --data-dir.
-    ///
-    /// Run the command by hand: in a unit or a start script it would bootstrap an empty cluster whenever the disks are missing.
-    NewCluster(NewClusterArgs),
+    /// Create a private CA, issue certificates, or revoke them
+    #[command(subcommand)]
+    Cert(CertCommand),
     /// Run a node until SIGTERM or SIGINT
     ///
-    /// A node without data waits to be added to a cluster, or for `new-cluster` to bootstrap a new one.
+    /// A node without data waits to be added to a cluster, or for `new-cluster` to bootstrap one.
     ///
     /// Each key of the file can come from a variable instead: `RAFT_NODE_ID` for `node.id`, `RAFT_NODE_LOG_LEVEL` for
     /// `log.level`, `RAFT_NODE_PEERS=1=HOST:PORT,2=HOST:PORT` for `[peers]`. Flags override both.
     Serve(ServeArgs),
-    /// Run a node in place of etcd, with etcd's flags, variables and data; `raft-node etcd --help` lists the flags
+    /// Bootstrap a cluster of nodes that have no data
     ///
-    /// The program does the same when it is called by a link with the name `etcd`.
+    /// With an administrator's client file, the command contacts all initial members, which must be running, and returns when
+    /// they have a leader. If a node already has a cluster, nothing is changed, and the exit code is 7.
+    ///
+    /// With a node's file, the command writes the file `NEW_CLUSTER` into that node's data directory. The node acts on the
+    /// file at once, or at its next start. Run this form for each initial member. A member in etcd mode that waits for a dead
+    /// initial member needs only --data-dir.
+    ///
+    /// Run the command once, by hand. In a unit or a start script it would bootstrap an empty cluster whenever the disks are
+    /// missing.
+    NewCluster(NewClusterArgs),
+    /// Run a node in etcd mode, with etcd's flags, variables and data
+    ///
+    /// `raft-node etcd --help` lists the flags. The server also runs in etcd mode when it is called through a link named `etcd`.
     #[command(disable_help_flag = true)]
     Etcd {
-        /// The flags of etcd
+        /// etcd's flags
         #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
         flags: Vec<OsString>,
     },
-    /// Make a private certificate authority and certificates, or revoke one
-    #[command(subcommand)]
-    Cert(CertCommand),
     /// Set a key
     Put(PutArgs),
     /// Print the value of a key
     Get(GetArgs),
-    /// Remove a key
+    /// Delete a key
     Delete(DeleteArgs),
     /// Set a key if its revision is the expected one (compare-and-swap)
     Cas(CasArgs),
-    /// List keys in the order of their bytes
+    /// List keys in byte order
     Scan(ScanArgs),
-    /// Print the changes of a key, or of all with a prefix, until Ctrl-C; needs history
+    /// Print the changes of a key or a prefix until Ctrl-C; needs history
     ///
     /// Each line has `put` or `delete`, the key, the revision and the value. No change is lost or repeated when nodes fail.
     Watch(watch::WatchArgs),
-    /// Wait for a lock, and run a command while holding it; needs history
+    /// Run a command while holding a distributed lock; needs history
     ///
-    /// The exit code is that of the command. It gets `RAFT_LOCK_KEY`, and `RAFT_LOCK_REVISION`, which is higher for each
-    /// holder: pass that on to whatever must refuse a holder that was paused for too long. If the lock is about to be
-    /// lost, the command and the processes that it has started get SIGTERM, then SIGKILL, and the exit code is 1. They
-    /// also end if `lock` is killed. What a command leaves running is ended too, unless that has a session of its own.
+    /// The exit code is that of the command. The command gets `RAFT_LOCK_KEY`, and the fencing token `RAFT_LOCK_REVISION`,
+    /// which is higher for each holder. Pass the token on to whatever must refuse a holder that was paused for too long.
+    ///
+    /// If the lock is about to be lost, the command and its child processes get SIGTERM, then SIGKILL, and the exit code is 1.
+    /// They are also terminated if `lock` is killed. So is a process that the command leaves running, unless that process has
+    /// its own session.
     #[cfg_attr(not(target_os = "linux"), command(hide = true))]
     Lock(lock::LockArgs),
-    /// Show, switch on or compact the history of the keys, which watches, locks and etcd's API need
+    /// Show, enable or compact the history, which watches, locks and etcd's API need
     #[command(subcommand)]
     History(history::HistoryCommand),
+    /// Show the state of each node, or whether a node may be stopped
+    ///
+    /// With shards, the command also shows their problems. The exit code is then 4 if a shard takes no commands, and 1 for any
+    /// other problem.
+    Status(StatusArgs),
+    /// List, add, replace or remove members
+    Member(MemberArgs),
+    /// Transfer leadership to another node, without a failed write
+    ///
+    /// With shards, this moves the leader of the home group. The leaders of the shards are balanced automatically.
+    Transfer(TransferArgs),
+    /// Check that the stores of all members are equal at one index
+    ///
+    /// Each node reads its whole store, and the command fails unless all agree. A node whose store differs from the majority's
+    /// counts as corrupt: it stops serving, and is rebuilt from the others unless it has `repair = false`. With shards, the
+    /// copies of each shard are compared.
+    Verify(verify::VerifyArgs),
+    /// Make nodes snapshot their state and compact their logs
+    ///
+    /// The snapshots stay in the data directories. For a file, use `raft-node backup`. With exit code 4, the nodes that did
+    /// answer may have made their snapshots.
+    Snapshot(SnapshotArgs),
     /// Wait for the end of an upgrade
     #[command(subcommand)]
     Upgrade(upgrade::UpgradeCommand),
-    /// Show what each node knows of itself
+    /// Write a backup to a file or a pipe, or verify one with --inspect
     ///
-    /// With shards, it also shows their problems. The exit code is then 4 if a shard takes no commands, and 1 for any other problem.
-    Status(StatusArgs),
-    /// Compare the stores of all members at one index; fails unless all agree
+    /// The backup has every write that was acknowledged before the command, or else the command fails. With `-` as the file,
+    /// the backup goes to standard output, and --inspect reads standard input.
     ///
-    /// Each node reads its whole store. One whose store differs from those of a majority counts as damaged: it stops
-    /// serving, and is rebuilt from the others unless it has `repair = false`. With shards, the copies of each are compared.
-    Verify(verify::VerifyArgs),
-    /// Show or change who belongs to the cluster
-    Member(MemberArgs),
-    /// Administer a cluster of `Shards`: create, move, repair, back up and restore its shards, and change its nodes
-    ///
-    /// It works with any application. By default only the client `admin` may run it. A command takes as long as its work:
-    /// --timeout limits only the wait for an answer. One that gives up data needs --force.
-    Shards(ShardsArgs),
-    /// Have nodes make a snapshot of their state, and compact their logs
-    ///
-    /// The snapshots stay in the data directories. For a file, use `raft-node backup`.
-    Snapshot(SnapshotArgs),
-    /// Have the leader hand over to another node, without a failed write
-    ///
-    /// With shards, this is the leader of the home group. The leaders of the shards spread by themselves.
-    Transfer(TransferArgs),
-    /// Make a node that is stopped the only voter, when a majority of the others is lost for good
-    ///
-    /// Shows what the node has and what would follow; only with --force it is done. What only the others had is lost.
-    Recover(RecoverArgs),
-    /// Write a backup with every write that was acknowledged before, or fail; or verify one with --inspect
-    ///
-    /// With a client's file it works on any machine, and also for a `Replica`. With a node's file it works on that node's
-    /// machine, and also if the node is stopped. A node that is stopped or cut off needs --stale, unless it is the only voter.
+    /// With a client's file, the command works on any machine, and also for a `Replica`. With a node's file, it works on that
+    /// node's machine, even if the node is stopped. A node that is stopped or cut off needs --stale, unless it is the only voter.
     /// For `Shards`, use `raft-node shards backup`.
     Backup(backup::MakeBackupArgs),
-    /// Begin a cluster with the state in a backup, or in a snapshot of etcd: this node, whose data directory must be empty, becomes its only voter
-    Restore(RestoreArgs),
-    /// Copy the keys and leases of a running etcd into a backup, for `raft-node restore`
+    /// Bootstrap a cluster from a backup or an etcd snapshot
     ///
-    /// Stop etcd's writers first. The keys keep their revisions; old revisions, users and roles stay behind.
+    /// This node, whose data directory must be empty, becomes the only voter. With `-` as the file, the backup is read from
+    /// standard input.
+    Restore(RestoreArgs),
+    /// Recover from quorum loss: make a stopped node the only voter
+    ///
+    /// Use this for disaster recovery, when a majority of the voters is lost for good. Writes that only the other nodes had are
+    /// lost. Without --force, the command only shows what the node has and what would follow.
+    Recover(RecoverArgs),
+    /// Copy the keys and leases of a running etcd into a backup, for `restore`
+    ///
+    /// Stop etcd's writers first. The keys keep their revisions. Old revisions, users and roles are not copied.
     Import(import::ImportArgs),
-    /// Print a script with which a shell completes commands and flags
+    /// Create, move, repair, back up and restore shards, and change their nodes
+    ///
+    /// These commands administer a cluster of `Shards`, with any application. By default only the client `admin` may run them.
+    /// A command takes as long as its work: --timeout limits only the wait for an answer. A command that discards data needs
+    /// --force.
+    Shards(ShardsArgs),
+    /// Print a completion script for a shell
     Completions {
         /// The shell
         shell: clap_complete::Shell,
     },
     /// Write the man pages: raft-node.1, and one for each command
     Man {
-        /// Folder for the pages; created if need be
+        /// Directory for the pages; created if it is missing
         #[arg(long, value_name = "DIR")]
         out: PathBuf,
     },

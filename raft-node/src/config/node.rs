@@ -204,8 +204,8 @@ struct NodeToml {
     /// Limits for clients of the native port.
     #[serde(default)]
     limits: LimitsSection,
-    /// The rights of clients, by the names in their certificates. See the [access
-    /// rules](../server/configuration.md#access-rules).
+    /// The rights of clients, by the names in their certificates. See the
+    /// [access rules](../server/configuration.md#access-rules).
     #[serde(default)]
     access: Access,
     /// Log compaction and snapshots. The values may differ between nodes. Regardless of them, a node compacts its log

@@ -123,7 +123,7 @@ impl Application for KvApplication {
     fn register(&self, registry: &mut Registry) {
         self.port_metrics.iter().for_each(|api| api.register(registry));
         let seconds = self.last_backup();
-        let help = "When the node last sent a whole backup; 0 if it has not since its start";
+        let help = "When the node last sent a complete backup; 0 if it has not since its start";
         registry.register("backup_timestamp_seconds", help, ConstGauge::new(seconds.cast_signed()));
         let now = self.kv_service.progress();
         if now.phase != Phase::On {

@@ -3,5 +3,6 @@
 mod cli;
 mod docs;
 mod fuzz;
+mod reference;
 mod store;
 mod wiring;

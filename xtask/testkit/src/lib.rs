@@ -20,6 +20,7 @@ mod load;
 pub mod machines;
 #[cfg(feature = "library")]
 pub mod nodes;
+pub mod reference;
 mod relay;
 #[cfg(feature = "client")]
 pub mod scripted;

@@ -64,9 +64,9 @@ const COUNTERS: [(&str, &str, &str); 18] = [
     ("log.compactions", "log_compactions", "How often the log was compacted"),
     ("snapshot.made", "snapshots_made", "Snapshots written to a file"),
     ("snapshot.sent", "snapshots_sent", "Snapshots that have arrived at a follower"),
-    ("snapshot.failed", "snapshots_failed", "Snapshots that did not arrive"),
+    ("snapshot.failed", "snapshots_failed", "Snapshots that did not arrive at a follower"),
     ("snapshot.received", "snapshots_received", "Snapshots received"),
-    ("snapshot.restored", "snapshots_restored", "Snapshots that the state machine has taken over"),
+    ("snapshot.restored", "snapshots_restored", "Snapshots that the state machine has restored"),
     ("net.frames_sent", "network_sent_frames", "Frames sent to other nodes"),
     ("net.frames_received", "network_received_frames", "Frames received from other nodes"),
     ("net.frames_dropped", "network_dropped_frames", "Frames for other nodes that were not sent"),
@@ -80,19 +80,19 @@ const COUNTERS: [(&str, &str, &str); 18] = [
 /// The same for gauges.
 const GAUGES: [(&str, &str, &str); 14] = [
     (STORE_KEYS, "store_keys", "Keys in the key-value store at their last count"),
-    (STORE_BYTES, "store_size_bytes", "Size of the files and buffers of that store"),
-    ("ready", "ready", "0 while the node knows why it cannot serve clients, otherwise 1"),
+    (STORE_BYTES, "store_size_bytes", "Size of the key-value store's files and buffers, without the log"),
+    ("ready", "ready", "0 while the node knows that it cannot serve, otherwise 1. Unlike /health, it tries no read"),
     ("disk.size_bytes", "disk_size_bytes", "Size of the file system with the data directory"),
-    ("disk.free_bytes", "disk_free_bytes", "Free space of that file system"),
-    ("disk.reserved_bytes", "disk_reserved_bytes", "Free space below which the node has no room for puts"),
-    ("disk.slow", "disk_slow", "Whether the disk counts as many times slower than those of the others: 1 or 0"),
-    ("space.left_bytes", "space_left_bytes", "What is left until the disk's reserve or the quota is reached"),
+    ("disk.free_bytes", "disk_free_bytes", "Free space of the file system with the data directory"),
+    ("disk.reserved_bytes", "disk_reserved_bytes", "The reserve: free space below which the disk counts as full"),
+    ("disk.slow", "disk_slow", "1 while the disk is many times slower than those of the other voters, otherwise 0"),
+    ("space.left_bytes", "space_left_bytes", "Space left until the disk's reserve or the quota is reached"),
     ("net.peers_connected", "connected_peers", "Other nodes that are connected"),
-    ("net.clients_connected", "connected_clients", "Connections of clients"),
+    ("net.clients_connected", "connected_clients", "Connections of clients at the native port"),
     ("certificate.expires", "certificate_expiry_timestamp_seconds", "When the node's certificate expires"),
-    ("authority.expires", "authority_expiry_timestamp_seconds", "When the first authority of its certificates expires"),
+    ("authority.expires", "authority_expiry_timestamp_seconds", "When the first CA of the node's certificates expires"),
     (APP_VERSION, "app_version", "Version of the application of a Replica or of Shards"),
-    (APP_REQUIRED_VERSION, "app_required_version", "Version of that application which the state requires"),
+    (APP_REQUIRED_VERSION, "app_required_version", "Version of the application that the state requires"),
 ];
 
 /// Counters of the checks and repairs. Unlike those above, one that the node does not have is exported as 0.
@@ -105,9 +105,13 @@ const CHECK_COUNTERS: [(&str, &str, &str); 3] = [
 /// The same for gauges.
 const CHECK_GAUGES: [(&str, &str, &str); 8] = [
     ("scrub.finished", "scrub_finished_timestamp_seconds", "When the last pass of the scrub ended; 0 if none has"),
-    (DIGEST_INDEX, "digest_index", "Highest index at which another node was found equal"),
-    ("digest.differing_peers", "digest_differing_peers", "Other nodes that have applied other entries"),
-    ("digest.uncompared_peers", "digest_uncompared_peers", "Other nodes that are connected, but not compared"),
+    (DIGEST_INDEX, "digest_index", "Highest index at which the log's digest matched that of another node"),
+    (
+        "digest.differing_peers",
+        "digest_differing_peers",
+        "Other nodes that have diverged: they applied different entries",
+    ),
+    ("digest.uncompared_peers", "digest_uncompared_peers", "Connected nodes whose digest cannot be compared"),
     ("repair.running", "repair_running", "Whether the node is being rebuilt: 1 or 0"),
     ("repair.started", "repair_started_timestamp_seconds", "When the last repair began; 0 if none has"),
     ("repair.finished", "repair_finished_timestamp_seconds", "When the last repair ended; 0 if none has"),
@@ -123,7 +127,7 @@ fn waits(raft: &Raft) -> Waits {
         ("log_sync_seconds", "How long a sync of the log takes", metrics.syncs.clone()),
         (
             "commit_seconds",
-            "How long a leader takes for an entry, until it is committed, applied and answered; a sample of them",
+            "At the leader: how long a sample of the writes takes to be committed, applied and answered",
             metrics.commits.clone(),
         ),
     ]
@@ -374,7 +378,7 @@ impl Collector for Figures {
         let gauges = [
             ("term", "Current term", status.current_term.0),
             ("is_leader", "1 at the node that leads, 0 at the others", u64::from(status.leader == Some(status.id))),
-            ("has_leader", "Whether the node knows who leads: 1 or 0", u64::from(status.leader.is_some())),
+            ("has_leader", "Whether the node knows a leader: 1 or 0", u64::from(status.leader.is_some())),
             ("voters", "Members that vote, as the node knows them", status.membership.voters().len() as u64),
             ("log_start_index", "The log was compacted up to this index", status.log_start.index.0),
             ("last_index", "Last entry of the log", status.last_log.index.0),
@@ -416,7 +420,7 @@ impl Collector for Figures {
             ConstGauge::new(signed(failures as u64)).encode(metric)?;
         }
         if !status.followers.is_empty() {
-            let help = "Entries of the leader's log that a follower lacks";
+            let help = "At the leader: the entries by which a follower is behind";
             let mut metric = encoder.encode_descriptor("follower_missing_entries", help, None, MetricType::Gauge)?;
             for follower in &status.followers {
                 let label = [("node", follower.id.to_string())];

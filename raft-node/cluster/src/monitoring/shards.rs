@@ -94,13 +94,13 @@ impl Collector for Overview {
         ] {
             gauge(value).encode(encoder.encode_descriptor(name, help, None, MetricType::Gauge)?)?;
         }
-        let help = "Shards that have this kind of trouble";
+        let help = "Shards that have this kind of problem; alert if it stays above 0";
         let mut metric = encoder.encode_descriptor("shards_in_trouble", help, None, MetricType::Gauge)?;
         for (kind, count) in Trouble::KINDS.into_iter().zip(self.counts) {
             gauge(count).encode(metric.encode_family(&[("kind", kind)])?)?;
         }
         if !self.worst.is_empty() {
-            let help = "1 for each of the worst troubles of shards";
+            let help = "1 for each of the 20 worst problems of shards";
             let mut metric = encoder.encode_descriptor("shard_trouble", help, None, MetricType::Gauge)?;
             for (shard, trouble) in &self.worst {
                 let labels = [("shard", shard.to_string()), ("kind", trouble.kind().to_owned())];

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use raft_net::tcp::{CommonName, ServerSettings};
 
-/// All that the port is told. `docs/configuration.md` explains the limits, under `[etcd]`.
+/// All that the port is told. `docs/reference/configuration.md` explains the limits, under `[etcd]`.
 #[derive(Clone, Debug)]
 pub struct PortSettings {
     /// The URL at which clients reach the port.

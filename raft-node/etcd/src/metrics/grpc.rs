@@ -119,7 +119,7 @@ impl GrpcMetrics {
         }
         registry.register("grpc_server_started", "Calls that have begun", started);
         registry.register("grpc_server_handled", "Calls that have ended", handled);
-        registry.register("grpc_server_handling_seconds", "How long they have taken", seconds);
+        registry.register("grpc_server_handling_seconds", "How long calls take", seconds);
         let by_client = Family::<MethodLabels, Counter>::default();
         for (version, counts) in CLIENT_VERSIONS.into_iter().zip(&self.by_client) {
             for (kind, count) in [UNARY, "stream"].into_iter().zip(counts) {
@@ -128,7 +128,11 @@ impl GrpcMetrics {
                 }
             }
         }
-        registry.register("etcd_server_client_requests", "Calls by the version that their clients state", by_client);
+        registry.register(
+            "etcd_server_client_requests",
+            "Calls by the API version of the client; any but 3.0 to 3.9 counts as unknown",
+            by_client,
+        );
         let network = registry.sub_registry_with_prefix("etcd_network_client_grpc");
         network.register("received_bytes", "Bytes of HTTP from clients", self.received.clone());
         network.register("sent_bytes", "Bytes of HTTP to clients", self.sent.clone());

@@ -100,18 +100,22 @@ impl Metrics {
         self.server.register(registry, kv_service, status);
         self.grpc.register(registry);
         for (name, help, method) in [
-            ("etcd_mvcc_range", "Range calls at this node", "Range"),
-            ("etcd_mvcc_txn", "Txn calls at this node", "Txn"),
+            ("etcd_mvcc_range", "Range calls that this node has received", "Range"),
+            ("etcd_mvcc_txn", "Txn calls that this node has received", "Txn"),
         ] {
             registry.register(name, help, ConstCounter::new(self.grpc.started(method)));
         }
-        registry.register("etcd_debugging_mvcc_watcher_total", "Watchers", self.watchers.clone());
+        registry.register("etcd_debugging_mvcc_watcher_total", "Watchers at this node", self.watchers.clone());
     }
 
     pub fn register(&self, registry: &mut Registry) {
         let etcd = registry.sub_registry_with_prefix("etcd");
         etcd.register("requests", "Requests that were answered, and streams that have begun", self.requests.clone());
-        etcd.register("request_seconds", "How long that has taken", self.seconds.clone());
+        etcd.register(
+            "request_seconds",
+            "How long it takes to answer a request, or to begin a stream",
+            self.seconds.clone(),
+        );
         etcd.register("port_open", "Whether the port takes connections: 1 or 0", self.is_open.clone());
         let gauge = |value: usize| ConstGauge::new(value.cast_signed() as i64);
         etcd.register("connections", "Connections of clients", gauge(self.places.taken()));
@@ -121,9 +125,9 @@ impl Metrics {
             gauge(self.places.limit()),
         );
         let evicted = self.evicted_connections.clone();
-        etcd.register("evicted_connections", "Connections that were evicted or have timed out", evicted);
+        etcd.register("evicted_connections", "Connections that were evicted, or have timed out", evicted);
         let refused = self.refused_connections.clone();
-        etcd.register("refused_connections", "Connections beyond the limit, or without a valid certificate", refused);
+        etcd.register("refused_connections", "Connections refused for the limit, or for their certificate", refused);
         etcd.register("watchers", "Watchers, those of waiting locks and elections included", self.watchers.clone());
         etcd.register("watch_events", "Events sent to watchers", self.events.clone());
         let overflows = self.overflows.clone();

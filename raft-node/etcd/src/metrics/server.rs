@@ -91,17 +91,21 @@ impl ServerMetrics {
         let (store, progress) = (kv_service.store(), kv_service.progress());
         let (size, is_learner) = (store.size(), status.membership.learners().contains(&status.id));
         let gauges = [
-            ("server_has_leader", "Whether the node knows who leads: 1 or 0", status.leader.is_some().into()),
-            ("server_is_leader", "Whether it leads: 1 or 0", (status.leader == Some(status.id)).into()),
-            ("server_is_learner", "Whether it is a learner: 1 or 0", is_learner.into()),
+            ("server_has_leader", "Whether the node knows a leader: 1 or 0", status.leader.is_some().into()),
+            ("server_is_leader", "Whether the node leads: 1 or 0", (status.leader == Some(status.id)).into()),
+            ("server_is_learner", "Whether the node is a learner: 1 or 0", is_learner.into()),
             ("server_proposals_pending", "Writes that wait for the leader", kv_service.proposals.pending.load(Relaxed)),
             (
                 "server_quota_backend_bytes",
-                "The quota, or else the size that the disk allows",
+                "The quota; without one, the store's size plus the free space above the reserve",
                 kv_service.largest_size(),
             ),
-            ("mvcc_db_total_size_in_bytes", "Size of the store's files and buffers", size),
-            ("mvcc_db_total_size_in_use_in_bytes", "The same without obsolete values", store.size_in_use().min(size)),
+            ("mvcc_db_total_size_in_bytes", "Size of the store's files and buffers, without the log", size),
+            (
+                "mvcc_db_total_size_in_use_in_bytes",
+                "Size of the store without obsolete values",
+                store.size_in_use().min(size),
+            ),
             ("debugging_mvcc_current_revision", "The current revision", progress.revision.max(0).cast_unsigned()),
             ("debugging_mvcc_compact_revision", "The oldest revision", progress.compacted.max(0).cast_unsigned()),
         ];
@@ -132,7 +136,11 @@ impl ServerMetrics {
         for (name, help, value) in [
             ("server_id", "1, with the node's id", format!("{:x}", status.id.0)),
             ("server_version", "1, with the version of etcd whose API is served", VERSION.to_owned()),
-            ("cluster_version", "1, with the first two numbers of that version", minor_version.to_owned()),
+            (
+                "cluster_version",
+                "1, with the major and minor version of etcd whose API is served",
+                minor_version.to_owned(),
+            ),
         ] {
             let family = Family::<Label, Gauge>::default();
             family.get_or_create(&[(name, value)]).set(1);
@@ -161,7 +169,11 @@ impl ServerMetrics {
         registry.register("sent_bytes", "Bytes of messages to a peer", sent);
         registry.register("received_bytes", "Bytes of messages from a peer", received);
         registry.register("sent_failures", "Messages for a peer that were dropped", dropped);
-        registry.register("round_trip_time_seconds", "As QUIC measures it, once a second", self.round_trips.clone());
+        registry.register(
+            "round_trip_time_seconds",
+            "Round trip to a peer, sampled once a second",
+            self.round_trips.clone(),
+        );
     }
 }
 
@@ -176,6 +188,6 @@ fn register_process(registry: &mut Registry) -> Option<()> {
     registry.register("resident_memory_bytes", "Memory in use", gauge(field(24)? * rustix::param::page_size() as u64));
     registry.register("open_fds", "Open files", gauge(fs::read_dir("/proc/self/fd").ok()?.count() as u64));
     let limit = rustix::process::getrlimit(rustix::process::Resource::Nofile).current?;
-    registry.register("max_fds", "Most open files", gauge(limit));
+    registry.register("max_fds", "Limit of open files", gauge(limit));
     Some(())
 }

@@ -4,6 +4,9 @@ use raft_node_etcd::VERSION;
 
 use super::table::{self, Class, Flag};
 
+/// The example in the help.
+pub(crate) const EXAMPLE: &str = "raft-node etcd --name db-1 --data-dir /var/lib/etcd";
+
 /// Scripts read the first line.
 pub(crate) fn version(own: &str) -> String {
     format!("etcd Version: {VERSION}\nThis is raft-node {own}, which speaks the API of that version.")
@@ -21,11 +24,12 @@ pub(crate) fn help() -> String {
     };
     let ignored = |flag: Flag| (flag.class == Class::Ignored).then(|| format!("  --{}\n", flag.name));
     format!(
-        "This is raft-node, in place of etcd. Peers speak QUIC at the peer port: over UDP, or else over TCP.\n\n\
-         Usage: etcd [FLAGS], or raft-node etcd [FLAGS]\n\n\
+        "This is raft-node in etcd mode. Peers speak QUIC at the peer port: over UDP, or else over TCP.\n\n\
+         Usage: etcd [FLAGS], or raft-node etcd [FLAGS]\n\
+         Example: {EXAMPLE}\n\n\
          --a-b is also the variable ETCD_A_B, and `experimental-` may stand before any name.\n\
          --help and --version print, and start nothing.\n\
-         --check [SNAPSHOT] names all that a start with these flags would refuse. It changes nothing, and etcd may run.\n\n\
+         --check [SNAPSHOT] lists what a start with these flags would refuse. It changes nothing, so etcd may be running.\n\n\
          Used, with their defaults:\n{}\n\
          Refused, unless they are empty or have their defaults:\n{}\n\
          Ignored:\n{}",

@@ -13,9 +13,11 @@ mod tls;
 mod translate;
 
 #[cfg(test)]
+mod reference;
+#[cfg(test)]
 mod tests;
 
 pub(super) use given::{CommandLine, Given, Usage, WrongSetting};
-pub(super) use help::{help, version};
+pub(super) use help::{EXAMPLE, help, version};
 pub(super) use translate::{Translated, translate};
 pub(super) use yaml::read as read_yaml;

@@ -5,7 +5,6 @@ use raft_net::hosts::SecretPeers;
 use raft_node::config::drop_in::{DropIn, PeerSchemes, PeerTrust};
 use raft_node::config::flags::MAX_CONNECTIONS;
 
-use super::table::{self, Class};
 use super::*;
 
 const CERTIFIED: &str = "--listen-client-urls https://0.0.0.0:2379 --cert-file c --key-file k";
@@ -268,11 +267,8 @@ fn yaml_has_sections_for_tls_empty_keys_and_nanoseconds() {
 }
 
 #[test]
-fn the_manual_names_every_flag_that_is_used_or_refused() {
-    let page = include_str!("../../../../docs/in-place-of-etcd.md");
-    for flag in table::all().filter(|flag| flag.class != Class::Ignored) {
-        assert!(page.contains(&format!("`{}`", flag.name)), "{}", flag.name);
-    }
+fn the_help_has_every_flag_and_a_valid_example() {
+    parse(EXAMPLE.strip_prefix("raft-node etcd").unwrap(), "").unwrap();
     assert!(table::all().all(|flag| help().contains(&format!("--{}", flag.name))));
 }
 

@@ -10,7 +10,6 @@ use crate::{nodes, tool};
 
 const RULES: &str = include_str!("../../../../xtask/dist/monitoring/alerts.yml");
 const DASHBOARD: &str = include_str!("../../../../xtask/dist/monitoring/dashboard.json");
-const MANUAL: &str = include_str!("../../../../docs/monitoring.md");
 const CASES: &str = concat!(include_str!("minutes.yml"), include_str!("hours.yml"));
 
 fn promtool(arguments: &[&str]) {
@@ -30,10 +29,9 @@ fn each_alert_fires_when_it_should_and_no_other_does() {
 }
 
 #[test]
-fn each_alert_has_a_test_and_a_paragraph_in_the_manual() {
+fn each_alert_has_a_test() {
     let alerts: BTreeSet<_> = RULES.lines().filter_map(|line| line.trim().strip_prefix("- alert: ")).collect();
     assert_eq!(alerts, names(CASES, "Raft"));
-    assert_eq!(alerts, MANUAL.lines().filter_map(|line| line.strip_prefix("### ")).collect());
     assert!(!alerts.is_empty());
 }
 
@@ -55,12 +53,10 @@ fn the_queries_of_the_dashboard_are_valid() {
 }
 
 #[tokio::test]
-async fn a_leader_exports_every_metric_that_rules_dashboard_and_manual_name() {
+async fn a_leader_exports_every_metric_that_rules_and_dashboard_name() {
     let (_cluster, ports) = nodes::start();
-    for text in [RULES, DASHBOARD, MANUAL] {
+    for text in [RULES, DASHBOARD] {
         let mut named = names(text, "raft_");
-        // The crate.
-        named.remove("raft_node");
         // Only a `Replica` has it, whose own tests check it.
         named.remove("raft_agreed_time_offset_seconds");
         assert!(!named.is_empty());

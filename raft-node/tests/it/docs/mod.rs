@@ -1,4 +1,3 @@
 //! The manual agrees with the program.
 
-mod configuration;
 mod tutorial;
