@@ -101,7 +101,11 @@ tests:
         eval_time: 5m
         exp_alerts:
           - exp_labels: {severity: warning, job: raft, instance: a}
-            exp_annotations: {summary: a has only 2kiB of free space.}
+            exp_annotations:
+              summary: a has only 2kiB of free space.
+              description: >-
+                A node has less than twice its reserve, and compacts its log every second to gain space. The log also
+                grows while a member is down. Free space as in docs/server/space.md, before puts are refused.
 
   - name: a node is not ready
     interval: 1m
