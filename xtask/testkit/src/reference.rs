@@ -4,7 +4,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 /// Rewrites all pages. Each test that renders one has `reference` in its path.
-const REGENERATE: &str = "RAFT_BLESS=1 cargo test -p raft-node --bins --test it reference";
+const REGENERATE: &str = "RAFT_BLESS=1 cargo xtask test -p raft-node reference";
 
 /// The text of a file, given by its path in the repository.
 pub fn read(path: &str) -> String {
