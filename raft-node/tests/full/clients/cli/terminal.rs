@@ -47,8 +47,8 @@ async fn backup_restore_and_catch_up_show_a_bar_on_a_terminal() {
     assert!(added.contains("node 2 gets "), "{added}");
 }
 
-#[test]
-fn a_backup_neither_goes_to_a_terminal_nor_comes_from_one() {
+#[tokio::test]
+async fn a_backup_neither_goes_to_a_terminal_nor_comes_from_one() {
     let cluster = Cluster::prepare(1, "");
     assert_eq!(on_terminal(cluster.command("backup -"), Command::stdout), (Some(1), String::new()));
     for line in ["backup --inspect -", "restore --config node-1.toml -"] {

@@ -102,8 +102,8 @@ async fn inspect_shows_the_date_and_the_cluster_that_the_backup_has_recorded() {
     cluster.run("backup --inspect plain").assert_says(0, "created: unknown\ncluster: unknown\n");
 }
 
-#[test]
-fn the_configuration_and_the_backup_cannot_share_standard_input() {
+#[tokio::test]
+async fn the_configuration_and_the_backup_cannot_share_standard_input() {
     let cluster = Cluster::prepare(1, "");
     let config = fs::read(cluster.file(ONE, "toml")).unwrap();
     cluster.command("restore --config - -").run_with_input(config).assert_says(1, "cannot both");
