@@ -69,7 +69,7 @@ pub(crate) struct Stopped {
     pub(crate) status: ExitStatus,
     /// Faults of its disk.
     pub(crate) troubles: Vec<Trouble>,
-    /// The last line of its log.
+    /// The last message of its log.
     pub(crate) last_words: String,
 }
 
@@ -282,7 +282,7 @@ impl Cluster {
     }
 
     fn stopped(&mut self, ended: &Ended) -> Result<Stopped> {
-        let (id, last_words) = (NodeId(ended.id), ended.log.lines().last().unwrap_or("(silence)").to_owned());
+        let (id, last_words) = (NodeId(ended.id), ended.last_words());
         Ok(Stopped { id, status: ended.status, troubles: self.node(id)?.troubles.clone(), last_words })
     }
 

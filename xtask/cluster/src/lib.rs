@@ -73,6 +73,17 @@ pub struct Ended {
     pub log: String,
 }
 
+impl Ended {
+    /// The last line of the log that is not indented, and those after it: an error with its remedy.
+    pub fn last_words(&self) -> String {
+        let lines: Vec<_> = self.log.lines().collect();
+        match lines.iter().rposition(|line| !line.starts_with(' ')) {
+            Some(first) => lines[first..].iter().map(|line| line.trim()).collect::<Vec<_>>().join("; "),
+            None => "(silence)".to_owned(),
+        }
+    }
+}
+
 impl Cluster {
     /// A cluster without certificates and settings, whose nodes the caller starts with [`spawn`](Self::spawn).
     pub fn unconfigured(dir: &Path, program: &Path) -> Result<Cluster> {

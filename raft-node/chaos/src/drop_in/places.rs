@@ -87,8 +87,8 @@ impl Places {
     /// member. Returns why processes have ended with an error.
     pub(super) fn supervise(&mut self) -> Result<Vec<String>> {
         let mut failures = Vec::new();
-        for Ended { id, status, log } in self.processes.reap()? {
-            let last = log.lines().last().unwrap_or_default();
+        for ended @ Ended { id, status, .. } in &self.processes.reap()? {
+            let last = ended.last_words();
             // A member may have been removed before it had joined.
             if !status.success() && !last.contains("the cluster has no member at") {
                 failures.push(format!("node {id} has ended with {status}: {last}"));

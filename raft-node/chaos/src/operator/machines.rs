@@ -42,8 +42,8 @@ pub(super) struct Exit {
 }
 
 impl From<Ended> for Exit {
-    fn from(Ended { status, log, .. }: Ended) -> Exit {
-        Exit { status, last_line: log.lines().last().unwrap_or_default().to_owned() }
+    fn from(ended: Ended) -> Exit {
+        Exit { status: ended.status, last_line: ended.last_words() }
     }
 }
 

@@ -268,7 +268,7 @@ impl Act<'_> {
         loop {
             if let Some(ended) = self.cluster.borrow_mut().wait(id, Duration::ZERO)? {
                 ensure!(ended.status.code() == Some(1), "member stops: {ended}");
-                self.journal.say(&format!("    node {id} has ended: {}", ended.log.lines().last().unwrap_or_default()));
+                self.journal.say(&format!("    node {id} has ended: {}", ended.last_words()));
                 return Ok(());
             }
             ensure!(Instant::now() < end, "both sides go on: node {id} does not end");

@@ -118,7 +118,7 @@ impl<'a> Nodes<'a> {
     /// No node may end by itself, whatever a cut has left on its disk.
     pub(super) fn check_processes(&mut self) -> Result<()> {
         match self.processes.reap()?.first() {
-            Some(ended) => bail!("node {} has ended ({}): {}", ended.id, ended.status, last_error(&ended.log)),
+            Some(ended) => bail!("node {} has ended ({}): {}", ended.id, ended.status, ended.last_words()),
             None => Ok(()),
         }
     }
@@ -199,9 +199,4 @@ fn is_stopped(pid: u32) -> bool {
     let Ok(threads) = fs::read_dir(format!("/proc/{pid}/task")) else { return false };
     let mut statuses = threads.flatten().filter_map(|thread| fs::read_to_string(thread.path().join("status")).ok());
     statuses.all(|status| status.contains("\nState:\tT"))
-}
-
-/// The line with which a node has said why it ends. Advice may follow that line.
-fn last_error(log: &str) -> &str {
-    log.lines().rfind(|line| line.starts_with("error:")).or_else(|| log.lines().last()).unwrap_or("(silence)")
 }

@@ -16,6 +16,12 @@ fn run(cluster: &mut Cluster, id: u64, script: &str) -> Result<()> {
 }
 
 #[test]
+fn the_last_words_are_an_error_with_its_remedy() {
+    let ended = Ended { id: 1, status: ExitStatus::default(), log: "started\nerror: no disk\n  mount it".to_owned() };
+    assert_eq!(ended.last_words(), "error: no disk; mount it");
+}
+
+#[test]
 fn an_end_is_reported_once_with_the_log_of_that_process_only() {
     let dir = tempfile::tempdir().unwrap();
     let mut cluster = cluster(&dir);

@@ -38,12 +38,14 @@ async fn without_a_majority_the_error_says_so() {
 #[tokio::test]
 async fn the_first_node_of_a_new_cluster_is_not_ready_and_is_not_told_to_recover() {
     let (mut cluster, first) = (Cluster::prepare(3, ""), NodeId(1));
+    let data = cluster.file(first, "data");
+    fs::create_dir_all(&data).and_then(|()| fs::write(data.join("NEW_CLUSTER"), "")).expect("writable");
     cluster.spawn(first);
     cluster.prints(first, "node started").await;
     let status = cluster.is_not_ready(first, "no quorum without node 2, 3").await;
     assert!(!status.not_ready.contains("recover"), "{status:?}");
     assert!(!cluster.log(first).contains("ready to serve"));
-    cluster.spawn(NodeId(2));
+    cluster.others(first).into_iter().for_each(|id| cluster.spawn(id));
     cluster.prints(first, "ready to serve clients").await;
 }
 

@@ -26,7 +26,7 @@ async fn other_voters_than_at_the_first_start_are_refused() {
     for peer in ["2 = ", "3 = "] {
         cluster.edit(NodeId(1), &format!("\n{peer}"), &format!("\n# {peer}"));
     }
-    assert_refuses(&cluster, "", "began with the voters 1, 2, 3, not with 1");
+    assert_refuses(&cluster, "", "bootstrapped with the voters 1, 2, 3, not with 1");
 }
 
 /// RocksDB would abort the process.

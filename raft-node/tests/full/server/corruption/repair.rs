@@ -251,7 +251,8 @@ fn is_not_repaired(cluster: &mut Cluster, id: NodeId, why: &str) {
     cluster.spawn(id);
     assert_eq!(cluster.ended(id).code(), Some(1));
     let log = cluster.log(id);
-    assert!(log.lines().last().is_some_and(|said| said.contains(why) && said.contains("member replace")), "{log}");
+    let (_, said) = log.rsplit_once("does not repair itself: ").unwrap_or_default();
+    assert!(said.lines().next().is_some_and(|line| line.contains(why)) && said.contains("member replace"), "{log}");
 }
 
 #[tokio::test]
