@@ -132,5 +132,5 @@ async fn without_any_node_there_are_no_members_to_list() {
     cluster
         .run("member list --timeout 300ms")
         .assert_says(4, "no node accepted a connection")
-        .assert_says(4, "node 2: ");
+        .assert_says(4, "node 1, 2: ");
 }

@@ -240,7 +240,7 @@ async fn a_member_without_an_entry_takes_corrected_flags_and_keeps_its_log_if_th
     let all = initial(&[one, two, three]);
     cluster.spawn_member(one, &all);
     cluster.spawn_member(two, &all);
-    cluster.prints(one.node, &format!("It waits for member m3 ({}) at {}", hex_id(three), three.peer)).await;
+    cluster.prints(one.node, &format!("waits for member m3 ({}) at {}", hex_id(three), three.peer)).await;
     // Member 2 has met its log by now. Some start scripts say `existing` once there is a data directory.
     cluster.spawn_member(one, &joining(&[one, two, three]));
     cluster.spawn_member(three, &all);
