@@ -420,7 +420,8 @@ impl Collector for Figures {
             ConstGauge::new(signed(failures as u64)).encode(metric)?;
         }
         if !status.followers.is_empty() {
-            let help = "At the leader: the entries by which a follower is behind";
+            let help =
+                "At the leader: the entries by which a follower is behind. Until it has acknowledged one, all count";
             let mut metric = encoder.encode_descriptor("follower_missing_entries", help, None, MetricType::Gauge)?;
             for follower in &status.followers {
                 let label = [("node", follower.id.to_string())];

@@ -4,6 +4,7 @@ use anyhow::{Context as _, Result, anyhow, ensure};
 use raft_core::NodeId;
 use raft_node::client::protocol::NodeStatus;
 use raft_node_api::facts::Facts;
+use raft_node_cluster::monitoring::text;
 
 use crate::cli::shards::Answers;
 
@@ -63,7 +64,7 @@ pub(super) fn check_voter(id: NodeId, leader: &NodeStatus, answers: &Answers) ->
     ensure!(is_the_member && follows, "does not follow the leader, node {}", leader.node);
     let lag = leader.lags.get(&id).copied().unwrap_or_default();
     ensure!(lag.silent_ms == 0, "is not heard by the leader");
-    ensure!(!lag.needs_snapshot && lag.entries <= BEHIND, "lacks {} entries", lag.entries);
+    ensure!(!lag.needs_snapshot && lag.entries <= BEHIND, text::lag(leader, id));
     Ok(())
 }
 
@@ -107,8 +108,8 @@ mod tests {
             (|nodes| nodes[2].leader = None, "does not follow"),
             (|nodes| nodes[2].identity = 7, "does not follow"),
             (|nodes| lag(nodes, Lag { silent_ms: 900, ..Lag::default() }), "is not heard"),
-            (|nodes| lag(nodes, Lag { needs_snapshot: true, ..Lag::default() }), "lacks"),
-            (|nodes| lag(nodes, Lag { entries: BEHIND + 1, ..Lag::default() }), "lacks"),
+            (|nodes| lag(nodes, Lag { needs_snapshot: true, entries: 1, ..Lag::default() }), "is behind by 1 entry"),
+            (|nodes| lag(nodes, Lag { entries: BEHIND + 1, ..Lag::default() }), "is behind by 10001 entries"),
         ];
         for (change, why) in cases {
             for needed in [1, 2] {
