@@ -202,7 +202,7 @@ fn why_refused(raft: &Raft, own: &Status) -> Option<String> {
     let peer = standing.kept_out_by?;
     if own.membership.members().len() == 1 {
         return Some(format!(
-            "member {member:x} has already been bootstrapped in the cluster of {}\nstop that cluster, or {REPLACE}",
+            "member {member:x} has already been bootstrapped in the cluster of {}\nto return to it, {REPLACE}",
             AS_ETCD.name(peer)
         ));
     }

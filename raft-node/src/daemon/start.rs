@@ -52,7 +52,7 @@ pub(super) fn refusal(config: &NodeConfig, stored: &Stored, why: Refusal) -> any
 pub(super) fn other_cluster(config: &NodeConfig, caller: &str) -> anyhow::Error {
     anyhow!(
         "split brain: this node has bootstrapped, but the cluster at {caller} has it as a member\n\
-         replace the member there, or stop that cluster and delete {}",
+         replace the member there; only if that cluster is obsolete, stop it and delete {}",
         Marker::OtherCluster.path(&config.data_dir).display()
     )
 }

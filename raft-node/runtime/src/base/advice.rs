@@ -120,7 +120,7 @@ impl dyn Advice + '_ {
     /// Why the lone initial member `id` does not bootstrap after a call from `peer`, and how to go on.
     pub fn is_sought(&self, id: NodeId, peer: NodeId) -> String {
         format!(
-            "it is empty (disk not mounted?), but the cluster of {} has a member here; stop that, or to return: {}",
+            "it is empty (disk not mounted?), but the cluster of {} has a member here; if the disk is lost: {}",
             self.name(peer),
             self.replace(id)
         )

@@ -89,7 +89,7 @@ fn refused(status: &Status, standing: &Standing, advice: &dyn Advice) -> Option<
             return Some(advice.is_sought(id, peer));
         }
         return Some(format!(
-            "it is empty (disk not mounted?), and another cluster has node {peer}'s address; stop that, or to join it: {}",
+            "it is empty (disk not mounted?), and another cluster has node {peer}'s address; to join it: {}",
             advice.join(id)
         ));
     }

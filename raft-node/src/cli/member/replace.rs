@@ -93,7 +93,7 @@ impl Operator<'_> {
         has_shards: bool,
     ) -> Result<Option<&'m Member>> {
         let found = status_after_contact(id, there).await.with_context(|| {
-            format!("node {id} does not answer at {address}\nstart it first, with an empty data directory")
+            format!("node {id} does not answer at {address}\nstart it first, after moving any old data aside")
         })?;
         let verdict = judge(&found, Known::from_status(cluster, id));
         if let Err(obstacle) = verdict

@@ -11,7 +11,7 @@ pub(super) fn check(answers: &Answers) -> Result<()> {
     if let Some([one, other]) = split_brain(answers) {
         bail!(
             "split brain: nodes {one} and {other} are in separate clusters, whose data differ\n\
-             Keep one cluster. Restart the other's nodes with empty data directories, and run `raft-node member add`."
+             Keep one. Move the other's data directories aside, start its nodes, and run `raft-node member add`."
         );
     }
     verify::check_histories(answers.values().flatten())

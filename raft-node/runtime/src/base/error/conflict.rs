@@ -53,20 +53,20 @@ impl Conflict {
             ),
             ConflictKind::GoesOn => format!(
                 "{other} has been recovered or restored already, so nothing was changed\n\
-                 add this node to that cluster with an empty data directory, or stop that cluster first"
+                 move this node's data aside and add the node there; only to give up that cluster, stop it first"
             ),
             ConflictKind::HasMore(index) => format!(
                 "{other} has entries that this node lacks, up to entry {index}, so nothing was changed\n\
                  stop that node, and recover it instead: a recovery of this node loses those writes"
             ),
             ConflictKind::LeadsOriginal => format!(
-                "{other} leads a cluster with this node's address, so nothing was restored\n\
-                 stop all members first; or to rejoin, {}",
+                "nothing was restored: {other} leads a cluster with this address\n\
+                 to roll back, stop all members; for a drill, use another address; to rejoin, {}",
                 advice.fill_empty(own)
             ),
             ConflictKind::HasOriginal => format!(
                 "{other} may have newer data than the backup, so nothing was restored\n\
-                 to keep them, recover that node with {}; otherwise stop all members first",
+                 to keep them, recover that node with {}; to roll back, stop all members",
                 advice.recover()
             ),
             ConflictKind::Refuses => format!(
