@@ -64,8 +64,7 @@ pub enum Error {
     /// The node answered with something that this version does not understand, or with more than 64 MiB. A write may have taken effect.
     #[error("the node's answer makes no sense: {0}")]
     BadAnswer(String),
-    /// The nodes refuse the client's certificate, as a rule because it is revoked. Nothing happened. If all nodes refuse it,
-    /// the request ends at once.
+    /// All nodes that were asked refuse the client's certificate, as a rule because it is revoked. Nothing happened.
     #[error("the cluster refuses this client ({why})\nissue a new certificate with `raft-node cert client`")]
     #[non_exhaustive]
     CertificateRefused {

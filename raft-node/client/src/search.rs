@@ -298,6 +298,7 @@ impl Search {
             return Error::OutcomeUnknown { why: why.to_owned() };
         }
         if let Some(why) = self.refusing.first().and_then(|node| self.nodes.0.get(node))
+            && self.nodes.0.keys().all(|node| self.refusing.contains(node))
             && !self.saw_node
             && !self.saw_connection
         {

@@ -1,5 +1,6 @@
 //! What all commands that talk to a cluster need: a client, and its errors. Also `raft-node transfer`.
 
+use std::collections::BTreeMap;
 use std::future::Future;
 use std::thread;
 use std::time::Duration;
@@ -126,6 +127,15 @@ pub(super) fn client_config_of(args: &ClientArgs, file: ClientFile) -> Result<Cl
         config.attempt_timeout = config.attempt_timeout.min(timeout);
     }
     Ok(config)
+}
+
+/// Fails if every node refuses the client's certificate, which no waiting changes.
+pub(super) fn check_admitted<T>(answers: &BTreeMap<NodeId, Result<T, client::Error>>) -> Result<(), client::Error> {
+    let is_refusal = |answer: &Result<T, _>| matches!(answer, Err(client::Error::CertificateRefused { .. }));
+    match answers.values().next() {
+        Some(Err(error)) if answers.values().all(is_refusal) => Err(error.clone()),
+        _ => Ok(()),
+    }
 }
 
 /// Why this node has not answered. Of a timeout's message, which is about all nodes, only the part about this one.

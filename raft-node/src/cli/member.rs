@@ -171,6 +171,7 @@ async fn newest(client: &Client) -> Result<NodeStatus, Error> {
 
 /// The same from the `answers` to a question at the time `start`.
 fn newest_of(answers: &BTreeMap<NodeId, Result<NodeStatus, Error>>, start: Instant) -> Result<NodeStatus, Error> {
+    commands::check_admitted(answers)?;
     let known = answers.values().flatten();
     let newest = known.max_by_key(|status| (status.term, status.is_leader(), status.membership_index));
     newest.cloned().ok_or_else(|| {

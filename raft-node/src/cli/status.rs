@@ -32,6 +32,7 @@ pub(super) fn run(args: &StatusArgs) -> Result<Done> {
             return verdict::run(args, &client, NodeId(*id), wait.unwrap_or_default()).await;
         }
         let answers = client.status_of_all().await;
+        commands::check_admitted(&answers)?;
         let survey = Survey::take(&client, &answers).await;
         let problems = survey.as_ref().map(Problems::of);
         if args.json {

@@ -10,7 +10,7 @@ use tokio::time::sleep;
 
 use super::{can_stop, divergence, quorums};
 use crate::cli::shards::Survey;
-use crate::cli::{ClientArgs, Done, output};
+use crate::cli::{ClientArgs, Done, commands, output};
 
 /// The time between two rounds of questions.
 const PAUSE: Duration = Duration::from_millis(250);
@@ -51,9 +51,10 @@ pub(super) async fn run(args: &ClientArgs, client: &Client, id: NodeId, wait: Du
     }
 }
 
-/// Fails for what no waiting changes: a split brain, divergence, or an id that no member has.
+/// Fails for what no waiting changes: a refused certificate, a split brain, divergence, or an id that no member has.
 async fn ask(client: &Client, id: NodeId) -> Result<Verdict> {
     let answers = client.status_of_all().await;
+    commands::check_admitted(&answers)?;
     let shards = Survey::take(client, &answers).await;
     divergence::check(&answers)?;
     let Some(leader) = can_stop::leader(&answers) else { return Ok(Verdict::NoLeader) };

@@ -138,7 +138,7 @@ async fn a_revoked_client_loses_its_connection_and_both_ports() {
     eventually("its open connection ends", async || shop.range(one("a")).await.err()).await;
     secured.prints("the certificate was replaced").await;
     let begin = std::time::Instant::now();
-    for command in ["get a", "put a stolen"] {
+    for command in ["get a", "put a stolen", "status", "status --can-stop 1 --wait 60s", "member list"] {
         let refused = cluster.run(&format!("{command} --config shop/client.toml --timeout 60s"));
         refused.assert_says(1, "the cluster refuses this client").assert_says(1, "revoked");
     }
