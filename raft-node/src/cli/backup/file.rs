@@ -81,10 +81,10 @@ impl Target {
 
     /// A directory for a copy of a node's files: beside the backup, or else among the temporary files.
     pub(super) fn scratch(&self) -> Result<Scratch> {
-        Scratch::create(match &self.sink {
-            Sink::File(_, path) => path.with_added_extension("copy"),
-            Sink::Stdout(_) => temp_dir().join(format!("raft-node-{:x}.copy", rand::random::<u64>())),
-        })
+        match &self.sink {
+            Sink::File(_, path) => Scratch::create(path.with_added_extension("copy")),
+            Sink::Stdout(_) => Scratch::create_in(&temp_dir()),
+        }
     }
 
     pub(super) fn check_format(&self, is_store: bool) -> Result<()> {
