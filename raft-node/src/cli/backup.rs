@@ -146,7 +146,7 @@ fn describe(file: &Path, Contents { is_native, store, bytes, last, provenance }:
     let entries = last.map_or_default(|last| format!(", {}", up_to(last)));
     let (held, verified, next) = match store {
         None => (
-            "the state of a `Replica` or another state machine".to_owned(),
+            "no key-value store that this version reads, but maybe the state of a `Replica`".to_owned(),
             "checksums verified",
             "Only its own program can restore it, with `ReplicaBuilder::restore` or `Builder::restore`.",
         ),

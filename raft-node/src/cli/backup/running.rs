@@ -119,7 +119,7 @@ fn unconfirmed(status: &NodeStatus, error: client::Error) -> anyhow::Error {
         client::Error::Timeout { .. } if status.not_ready.is_empty() => {
             may_be_old(status.node, "it is cut off, or far behind")
         }
-        client::Error::Timeout { .. } => may_be_old(status.node, &status.not_ready),
+        client::Error::Timeout { .. } => may_be_old(status.node, status.cause_and_remedy().0),
         _ => format!("no backup at node {}", status.node),
     };
     anyhow!(error).context(what)
