@@ -39,7 +39,7 @@ async fn keys_are_counted_with_and_without_history() {
     assert!(Http::metric(metrics, "raft_store_size_bytes").await > Some(0));
     assert!(Http::get(metrics, "/").await.text().await.contains("4 keys, "));
     let table = cluster.run("status").assert_says(0, "KEYS").stdout;
-    assert_eq!(table.lines().nth(1).unwrap().split_whitespace().nth_back(2), Some("4"), "{table}");
+    assert_eq!(table.lines().nth(1).unwrap().split_whitespace().nth_back(3), Some("4"), "{table}");
 
     native(&cluster, "history enable");
     cluster.spawn_with_etcd(NodeId(1), &port);
