@@ -257,7 +257,9 @@ fn yaml_has_sections_for_tls_empty_keys_and_nanoseconds() {
     ] {
         assert_eq!(format!("{:?}", of_yaml(&saved).unwrap()), expected, "{saved}");
     }
-    assert!(of_yaml("").is_ok() && of_yaml("# only this\n").is_ok() && of_yaml(r#"{"name": "json"}"#).is_ok());
+    assert!(["", "\u{feff}\r\n"].iter().all(|empty| of_yaml(empty).unwrap_err().contains("is empty")));
+    assert!(of_yaml("# A comment\nname:\u{a0}a\ndata-dir: b\n").unwrap_err().contains("no-break space"));
+    assert!(of_yaml("# only this\n").is_ok() && of_yaml(r#"{"name": "json"}"#).is_ok());
     assert!(of_yaml("nmae: a").unwrap().warnings[0].contains("`nmae`"));
     for wrong in
         ["name: a\n\tdata-dir: b", "name: [hunter2]", "hunter2", "- hunter2", "-----BEGIN PRIVATE KEY-----\nhunter2"]

@@ -20,12 +20,16 @@ pub(crate) fn read(text: &str) -> Result<Given> {
     if text.trim_start().starts_with("-----BEGIN") {
         bail!("it holds a key or a certificate (not shown), but must have etcd's settings in YAML");
     }
+    let text = text.trim_start_matches('\u{feff}');
+    if text.trim().is_empty() {
+        // With the defaults, the member would bootstrap a new cluster in another directory.
+        bail!("it is empty\nrestore the file, or leave out --config-file to start with the defaults");
+    }
     let options = serde_saphyr::options! { duplicate_keys: DuplicateKeyPolicy::LastWins };
-    let file: Option<YamlFile> = serde_saphyr::from_str_with_options(text.trim_start_matches('\u{feff}'), options)
-        .map_err(|error| {
-            let place = error.location().map_or_default(|at| format!("line {}, column {}: ", at.line(), at.column()));
-            anyhow!("{place}{}", cause(&error))
-        })?;
+    let file: Option<YamlFile> = serde_saphyr::from_str_with_options(text, options).map_err(|error| {
+        let place = error.location().map_or_default(|at| format!("line {}, column {}: ", at.line(), at.column()));
+        anyhow!("{place}{}", cause(&error, text))
+    })?;
     let mut given = Given::default();
     for Setting { key, found } in file.map_or_default(|file| file.0) {
         let key = if is_key_material(&key) { "(not shown)".to_owned() } else { visible(&key) };
@@ -41,7 +45,11 @@ pub(crate) fn read(text: &str) -> Result<Given> {
 }
 
 /// The library's own messages may quote the file.
-fn cause(error: &Error) -> String {
+fn cause(error: &Error, text: &str) -> String {
+    let line = error.location().and_then(|at| text.lines().nth((at.line() as usize).saturating_sub(1)));
+    if line.is_some_and(|line| line.contains('\u{a0}')) {
+        return "the line has a no-break space (U+00A0)\ntype a plain space instead".to_owned();
+    }
     match error.without_snippet() {
         Error::ExternalMessage { source, .. } if let ExternalMessageSource::Parser(error) = &**source => {
             syntax_error(error.kind())
