@@ -5,6 +5,7 @@ mod crl;
 mod divergence;
 pub(super) mod problems;
 mod quorums;
+mod remedies;
 mod verdict;
 
 use anyhow::Result;
@@ -102,8 +103,7 @@ fn as_table(answers: &Answers) -> String {
         });
     }
     // Below the table, where they do not widen it.
-    let remedies = answers.iter().filter_map(|(id, answer)| Some((*id, answer.as_ref().ok()?.cause_and_remedy().1)));
-    let remedies = output::by_node(remedies.filter(|(_, remedy)| !remedy.is_empty()));
+    let remedies = remedies::lines(answers);
     let table = output::aligned(&rows);
     if remedies.is_empty() { table } else { format!("{table}\n{remedies}\n") }
 }
@@ -258,7 +258,7 @@ snapshot to node 3: 25 % of 20 MiB
         status.not_ready = "no quorum; start the others".into();
         let table = as_table(&answers);
         assert!(
-            table.contains("not ready: no quorum, ") && table.ends_with("\n\nnode 1: start the others\n"),
+            table.contains("not ready: no quorum, ") && table.ends_with("\n\nnode 1: no quorum; start the others\n"),
             "{table}"
         );
     }
