@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use anyhow::{Result, anyhow};
-use futures_util::future::join_all;
+use anyhow::{Result, anyhow, bail};
+use futures_util::future::{join_all, try_join_all};
 use raft_core::NodeId;
 use raft_node::client::protocol::NodeStatus;
 use raft_node::client::{Client, Complaints, Error, Missing};
@@ -32,6 +32,7 @@ pub(super) async fn run(args: &ClientArgs, client: &Client, without: &Nodes) -> 
             Err(refusal) => return Err(explain(refusal, &found, start.elapsed())),
         }
     };
+    check_programs(client, &nodes).await?;
     commands::report_interruption(args);
     let outcomes = join_all(nodes.iter().map(|id| client.bootstrap(*id))).await;
     // A node that the request has missed gets the cluster from the others, if they are a majority.
@@ -42,6 +43,21 @@ pub(super) async fn run(args: &ClientArgs, client: &Client, without: &Nodes) -> 
     let text = format!("The cluster is bootstrapped, with the voters {}. Node {leader} leads.", list(&members));
     output::line(args, &json!({ "voters": members, "leader": leader }), &text)?;
     Ok(Done::Ok)
+}
+
+/// Fails if some of the `nodes` run the server, and others a program on the library. They could share no data.
+async fn check_programs(client: &Client, nodes: &Nodes) -> Result<()> {
+    let statuses = try_join_all(nodes.iter().map(|id| client.status(*id))).await?;
+    let running = |is_store| statuses.iter().find(|status| Facts::of(status).is_store == is_store);
+    if let (Some(server), Some(other)) = (running(true), running(false)) {
+        bail!(
+            "node {} runs `raft-node serve`, but node {} runs another program, so nothing was changed\n\
+             start the same program on all nodes, each with a new data directory",
+            server.node,
+            other.node
+        );
+    }
+    Ok(())
 }
 
 /// Asks the nodes in the client's settings, and the initial members that these name.

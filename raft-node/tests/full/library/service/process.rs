@@ -57,6 +57,14 @@ async fn only_the_administrator_bootstraps_and_a_signal_ends_a_node_in_order() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_service_and_the_server_are_not_bootstrapped_as_one_cluster() {
+    let mut deployment = Deployment::prepare(2);
+    deployment.start_node(1);
+    let _server = deployment.shell.command("serve --config out/node-2/node.toml").start();
+    deployment.run_as("client", "new-cluster").await.assert_says(1, "node 1 runs another program");
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_client_outlives_the_revocation_of_its_certificate_once_its_files_are_replaced() {
     let deployment = with_a_deposit().await;
     let shell = &deployment.shell;
