@@ -100,7 +100,7 @@ fn files(dir: &Path) -> Result<[(&'static str, String); 5]> {
         ("Cargo.lock", lock),
         ("src/main.rs", code_block(&readme, "rust")?.to_owned()),
         (".cargo/config.toml", config.to_string()),
-        (".gitignore", "/target\n/certs\n/data-*\n".to_owned()),
+        (".gitignore", "/target\n/certs\n/data-*\n/prod\n*.key\n".to_owned()),
     ])
 }
 

@@ -39,7 +39,7 @@ pub(super) async fn require_store(client: &Client) -> Result<()> {
         return Ok(());
     }
     let what = match facts.app_version {
-        Some(_) => "is a `Replica`, whose own program calls `Replica::submit`",
+        Some(_) => "runs a `Replica` or `Shards`, whose commands come from `Replica::submit` or a `Remote`",
         None => "runs a state machine of its own program",
     };
     bail!("node {} has no key-value store: it {what}. Nothing was written", status.node)

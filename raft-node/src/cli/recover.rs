@@ -153,7 +153,7 @@ fn outlook(status: &Status) -> String {
             last_log.index
         )
     } else {
-        "All that it has was committed.".to_owned()
+        "All entries of this node are known to be committed.".to_owned()
     };
     format!(
         "Use this only after permanent quorum loss. Of the surviving nodes, take the one whose last entry has the \
@@ -172,7 +172,7 @@ fn others(status: &Status) -> String {
          their files.\n\
          - To add a node, under an old id or a new one, move its data directory aside, start it, and run \
          `raft-node member add ID ADDRESS`.\n\
-         - Remove `join = false` from its settings first: with that, nodes without data may bootstrap a second \
+         - If its settings have `join = false`, remove that first, or nodes without data may bootstrap a second \
          cluster (split brain).",
         list(&lost(status))
     )

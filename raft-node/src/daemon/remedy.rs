@@ -42,7 +42,7 @@ fn add_for(id: NodeId, is_etcd_mode: bool, error: anyhow::Error) -> anyhow::Erro
     } else {
         (
             Cause::Damage(cause),
-            format!("give it a new disk and run `raft-node member replace {id}`, or see {CORRUPTION}"),
+            format!("move its data aside, start it, and run `raft-node member replace {id}`; see {CORRUPTION}"),
         )
     };
     NeedsRepair { cause, remedy }.into()

@@ -136,7 +136,7 @@ fn explain(refusal: Refusal, found: &BTreeMap<NodeId, NodeState>, waited: Durati
             let nodes = Complaints(silent.iter().map(why).collect());
             let ids = list(&silent).replace(' ', "");
             anyhow::Error::new(Error::Timeout { waited, reason: Missing::Node, nodes }).context(format!(
-                "an initial member that does not answer may have the data of a cluster: start it, or add `--without {ids}`"
+                "an initial member does not answer\nstart it; only if it has no data, add `--without {ids}`"
             ))
         }
         Refusal::NoInitialMember => anyhow!(
