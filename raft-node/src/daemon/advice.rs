@@ -26,7 +26,7 @@ impl Advice for Native {
     }
 
     fn join(&self, id: NodeId) -> String {
-        format!("move its data aside, start it with `join = true`, and run {}", self.add_member(&id))
+        format!("move its data directory aside, start it with `join = true`, and run {}", self.add_member(&id))
     }
 
     fn remove_member(&self, id: NodeId) -> String {

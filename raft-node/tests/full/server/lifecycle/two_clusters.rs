@@ -26,7 +26,7 @@ async fn a_backup_is_restored_beside_a_leader_only_at_another_address() {
     back_up(&cluster, id).await;
     cluster.kill(id);
     cluster.wipe(id);
-    cluster.run_on(id, "restore backup").assert_says(1, "leads a cluster with this node's address");
+    cluster.run_on(id, "restore backup").assert_says(1, "leads a cluster with this address");
     assert!(!cluster.file(id, "data").exists());
 
     let client = cluster.client();
