@@ -103,8 +103,12 @@ async fn a_machine_in_memory_starts_from_its_last_file_and_another_is_brought_up
     let expected = state(&leader).await;
     let probe = start(&nodes, away, OFTEN).await;
     assert_eq!(state(&nodes.raft(away)).await, expected);
-    let snapshots = nodes.raft(away).metrics().snapshots.snapshot();
-    assert!(snapshots.received >= 1 && snapshots.restored >= 1, "{snapshots:?}");
+    // The state is visible before the restore is counted.
+    eventually("the restore is counted", async || {
+        let snapshots = nodes.raft(away).metrics().snapshots.snapshot();
+        snapshots.received >= 1 && snapshots.restored >= 1
+    })
+    .await;
     assert_eq!(probe.restores(), 2, "from its own file first, then from the one that came");
 
     // From now on the received file serves like one of its own.
