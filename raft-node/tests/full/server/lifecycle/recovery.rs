@@ -41,7 +41,7 @@ async fn one_is_left(kept: u64) {
 
     cluster.run_on(kept, "recover --force").assert_says(1, &format!("node {kept} runs, and has to be stopped first"));
     cluster.terminate(kept);
-    cluster.run_on(kept, "recover").assert_says(6, "Nothing was changed").assert_says(6, "Remove `join = false`");
+    cluster.run_on(kept, "recover").assert_says(6, "Nothing was changed").assert_says(6, "`join = false`, remove that");
     let found = cluster.run_on(kept, "recover --json").assert_code(6).json();
     assert_eq!((&found["recovered"], &found["voters"]), (&false.into(), &vec![1, 2, 3].into()), "{found}");
     assert!(found["last_index"].as_u64() >= Some(KEYS.into()), "{found}");
