@@ -284,7 +284,6 @@ impl NodeStatus {
     }
 
     /// [`not_ready`](Self::not_ready) in two parts: the first cause, and all that follows it.
-    #[doc(hidden)]
     pub fn cause_and_remedy(&self) -> (&str, &str) {
         self.not_ready.split_once("; ").unwrap_or((&self.not_ready, ""))
     }
